@@ -12,9 +12,10 @@ use super::tag::{self, SINCE};
 use crate::config::notify;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
-use crate::engine::parse::{self, Time, is, operand};
+use crate::engine::parse::{self, Expiry, Time, is, operand};
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::attachment::OwnedTags;
 use crate::store::entry::Extras;
@@ -28,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Returns the string value of a key and its version.",
     ),
     command("item.set", -4, Group::String, item_set).fact(Fact::UsesExtras)
+        .inspect(&Inspect::expiring(|args| Expiry::among_options(args, 4)))
         .flags(flags([flag::WRITE, flag::DENYOOM, flag::BY_RESULT]))
         .keys(spec::UPDATE)
         .doc(

@@ -63,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_DELETE)
         .doc("6.2.0", "key", "Returns the string value of a key after deleting the key."),
-    command("getex", -2, Group::String, getex).fact(Fact::MayGrow).exports(ForFollowers::Lifetime).fact(Fact::LooksFirst)
+    command("getex", -2, Group::String, getex).inspect(&options::OF_GETEX).fact(Fact::MayGrow).exports(ForFollowers::Lifetime).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_UPDATE)
         .doc(

@@ -67,13 +67,11 @@ pub(crate) fn is_deletion(raw: &[u8]) -> bool {
     if let [binary::MAGIC, opcode, ..] = raw {
         return DELETE.contains(opcode);
     }
-    let starts_with = |verbs: [&[u8]; 2]| verbs.iter().any(|verb| raw.trim_ascii_start().starts_with(verb));
-    let has_negative = || {
-        raw.split(|byte| *byte == b'\n')
-            .next()
-            .is_some_and(|line| memchr::memmem::find(line, b" -").is_some())
-    };
-    starts_with([b"delete ", b"md "]) || (starts_with([b"cas ", b"touch "]) && has_negative())
+    let request = raw.trim_ascii_start();
+    let mut signs = memchr::memchr2_iter(b'-', b'\n', request).take_while(|at| request[*at] == b'-');
+    request.starts_with(b"delete ")
+        || request.starts_with(b"md ")
+        || signs.any(|at| matches!(request[..at], [.., b' '] | [.., b' ', b'T']))
 }
 
 /// The part that has the nodes which serve its keys answer the read in `raw`.

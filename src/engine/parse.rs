@@ -88,6 +88,40 @@ impl Time {
     }
 }
 
+/// The expiry in a request whose arguments have not been checked yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Expiry<'a> {
+    time: Time,
+    amount: &'a [u8],
+}
+
+impl<'a> Expiry<'a> {
+    /// The one that follows the key, in this unit of `time`.
+    pub(crate) fn after_key(args: Args<'a>, time: Time) -> Option<Expiry<'a>> {
+        Some(Expiry { time, amount: args.get(2)? })
+    }
+
+    /// The one among the options that begin at the position `from`.
+    pub(crate) fn among_options(args: Args<'a>, from: usize) -> Option<Expiry<'a>> {
+        (from..args.len().saturating_sub(1))
+            .find_map(|at| Some(Expiry { time: Time::of_option(&args[at])?, amount: args.get(at + 1)? }))
+    }
+
+    /// Whether it is a Unix time, which may pass before the request runs.
+    pub(crate) fn is_absolute(self) -> bool {
+        matches!(self.time, Time::UnixSeconds | Time::UnixMillis)
+    }
+
+    /// Whether it deletes at once. Only a Unix time needs the clock.
+    pub(crate) fn has_passed(self, unix_ms: impl FnOnce() -> i64) -> bool {
+        if !self.is_absolute() {
+            return matches!(self.amount, b"0" | [b'-', ..]);
+        }
+        let at_ms = int(self.amount).and_then(|amount| self.time.to_unix_ms(amount, 0, ""));
+        at_ms.is_ok_and(|at_ms| at_ms <= unix_ms())
+    }
+}
+
 /// The argument after the option at `*at`; advances `*at` to it.
 pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError> {
     *at += 1;

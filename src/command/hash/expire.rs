@@ -8,7 +8,7 @@ use crate::command::keyspace::expire::Condition;
 use crate::config::notify;
 use crate::engine::encoding::hash_limits;
 use crate::engine::error::{self, CmdError};
-use crate::engine::parse::{self, Time, is};
+use crate::engine::parse::{self, Expiry, Time, is};
 use crate::engine::reply;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Fact, ForFollowers};
@@ -23,12 +23,12 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    command("hexpire", -6, Group::Hash, hexpire).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hexpire", -6, Group::Hash, hexpire).inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Seconds))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash in seconds.",
     ),
-    command("hexpireat", -6, Group::Hash, hexpireat).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hexpireat", -6, Group::Hash, hexpireat).inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::UnixSeconds))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash to a Unix timestamp.",
@@ -47,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
             "key FIELDS numfields field [field ...]",
             "Returns the values of fields of a hash and deletes them.",
         ),
-    command("hgetex", -5, Group::Hash, hgetex).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(N)").doc(
+    command("hgetex", -5, Group::Hash, hgetex).inspect(&Inspect::expiring(|args| Expiry::among_options(args, 2))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::ACCESS_UPDATE).complexity("O(N)").doc(
         "8.0.0",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
         "Returns the values of fields of a hash after setting their expiration time.",
@@ -57,12 +57,12 @@ pub const COMMANDS: &[Command] = &[
         "key FIELDS numfields field [field ...]",
         "Removes the expiration time of fields of a hash.",
     ),
-    command("hpexpire", -6, Group::Hash, hpexpire).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hpexpire", -6, Group::Hash, hpexpire).inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Millis))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash in milliseconds.",
     ),
-    command("hpexpireat", -6, Group::Hash, hpexpireat).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+    command("hpexpireat", -6, Group::Hash, hpexpireat).inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::UnixMillis))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         "Sets the expiration time of fields of a hash to a Unix milliseconds timestamp.",
@@ -81,7 +81,7 @@ pub const COMMANDS: &[Command] = &[
         "key FIELDS numfields field [field ...]",
         "Returns the time to live of fields of a hash in milliseconds.",
     ),
-    command("hsetex", -6, Group::Hash, hsetex).exports(ForFollowers::Fields { step: 2 }).inspect(&Inspect { is_conditional: |args| parse::has_option(args.from(2), &["fnx"]), ..Inspect::NONE })
+    command("hsetex", -6, Group::Hash, hsetex).exports(ForFollowers::Fields { step: 2 }).inspect(&Inspect { expiry: Some(|args| Expiry::among_options(args, 2)), is_conditional: |args| parse::has_option(args.from(2), &["fnx"]), ..Inspect::NONE })
         .flags(WRITE.or(flag::DENYOOM))
         .keys(spec::INSERT)
         .complexity("O(N)")

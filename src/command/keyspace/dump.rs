@@ -6,7 +6,7 @@ use crate::engine::client::Waiting;
 use crate::engine::client::job::{self, BackgroundJob};
 use crate::engine::encoding;
 use crate::engine::error::{self, CmdError};
-use crate::engine::parse::{self, is, operand};
+use crate::engine::parse::{self, Expiry, Time, is, operand};
 use crate::engine::run;
 use crate::engine::run::ahead::restoring;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
@@ -30,6 +30,15 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
     ("5.0.0", "Added the `ABSTTL` modifier."),
     ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
 ];
+
+/// A TTL of zero is none.
+const OF_RESTORE: Inspect = Inspect {
+    expiry: Some(|args| {
+        let is_dated = args.iter().skip(4).any(|word| is(word, "absttl")) && &args[2] != b"0";
+        Expiry::after_key(args, Time::UnixMillis).filter(|_| is_dated)
+    }),
+    ..Inspect::CONDITIONAL
+};
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
@@ -58,13 +67,13 @@ pub const COMMANDS: &[Command] = &[
              [KEYS key [key ...]]",
             "Transfers keys to another server.",
         ),
-    command("restore", -4, Group::Generic, restore).fact(Fact::Restores).inspect(&Inspect::CONDITIONAL)
+    command("restore", -4, Group::Generic, restore).fact(Fact::Restores).inspect(&OF_RESTORE)
         .flags(flags([WRITE, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))
         .history(RESTORE_HISTORY)
         .doc("2.6.0", RESTORE_SYNTAX, "Creates a key from the serialized representation of a value."),
-    command("restore-asking", -4, Group::Server, restore).fact(Fact::Restores).inspect(&Inspect::CONDITIONAL)
+    command("restore-asking", -4, Group::Server, restore).fact(Fact::Restores).inspect(&OF_RESTORE)
         .flags(flags([WRITE, flag::ASKING, flag::BY_RESULT]))
         .keys(spec::OVERWRITE)
         .categories(category::KEYSPACE.or(category::DANGEROUS))

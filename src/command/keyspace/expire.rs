@@ -2,9 +2,10 @@
 
 use crate::config::{id, notify};
 use crate::engine::error::CmdError;
-use crate::engine::parse::{self, Time, is};
+use crate::engine::parse::{self, Expiry, Time, is};
 use crate::engine::table::command::{Command, Cx, Flags, Group, category, command, flag, flags};
 use crate::engine::table::facts::{Fact, ForFollowers};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
@@ -14,16 +15,18 @@ const CHANGING: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
-    set("expire", expire).history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")]).doc(
-        "1.0.0",
-        "key seconds [NX | XX | GT | LT]",
-        "Sets the expiration time of a key in seconds.",
-    ),
-    set("expireat", expireat).history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")]).doc(
-        "1.2.0",
-        "key unix-time-seconds [NX | XX | GT | LT]",
-        "Sets the expiration time of a key to a Unix timestamp.",
-    ),
+    set("expire", expire)
+        .inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Seconds)))
+        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .doc("1.0.0", "key seconds [NX | XX | GT | LT]", "Sets the expiration time of a key in seconds."),
+    set("expireat", expireat)
+        .inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::UnixSeconds)))
+        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .doc(
+            "1.2.0",
+            "key unix-time-seconds [NX | XX | GT | LT]",
+            "Sets the expiration time of a key to a Unix timestamp.",
+        ),
     ask("expiretime", expiretime).doc(
         "7.0.0",
         "key",
@@ -36,16 +39,22 @@ pub const COMMANDS: &[Command] = &[
         .keys(spec::UPDATE)
         .categories(category::KEYSPACE)
         .doc("2.2.0", "key", "Removes the expiration time of a key."),
-    set("pexpire", pexpire).history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")]).doc(
-        "2.6.0",
-        "key milliseconds [NX | XX | GT | LT]",
-        "Sets the expiration time of a key in milliseconds.",
-    ),
-    set("pexpireat", pexpireat).history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")]).doc(
-        "2.6.0",
-        "key unix-time-milliseconds [NX | XX | GT | LT]",
-        "Sets the expiration time of a key to a Unix milliseconds timestamp.",
-    ),
+    set("pexpire", pexpire)
+        .inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Millis)))
+        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .doc(
+            "2.6.0",
+            "key milliseconds [NX | XX | GT | LT]",
+            "Sets the expiration time of a key in milliseconds.",
+        ),
+    set("pexpireat", pexpireat)
+        .inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::UnixMillis)))
+        .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
+        .doc(
+            "2.6.0",
+            "key unix-time-milliseconds [NX | XX | GT | LT]",
+            "Sets the expiration time of a key to a Unix milliseconds timestamp.",
+        ),
     ask("pexpiretime", pexpiretime).doc(
         "7.0.0",
         "key",

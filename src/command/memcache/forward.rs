@@ -36,17 +36,11 @@ pub(super) fn text(
     if tells_of_use(request) && awaits_report(context, request) {
         return Some(Flow::Reserved);
     }
-    if matches!(request, Request::Gat { .. }) && must_follow_all(context) {
+    if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context) {
         return Some(Flow::Contended);
     }
     context.client.request.item_read = item_read(request);
     route(context, request, raw, progress.answered()).then_some(Flow::Next)
-}
-
-/// Whether a write to several items has to wait until the earlier requests are answered.
-fn must_follow_all(context: &RequestContext) -> bool {
-    !context.client.pipeline.forwarded.is_empty()
-        && context.state.cluster.orders_all_writes(context.client.db)
 }
 
 /// What a request shows of its items, if a copy may answer it.
@@ -244,7 +238,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
     if !context.state.cluster.is_on() || context.client.is_peer() {
         return None;
     }
-    if context.client.pipeline.waves.last > 0 || must_follow_all(context) {
+    if context.client.pipeline.waves.last > 0 || waves::items::is_wide_change_held(context) {
         return Some(Flow::Contended);
     }
     let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };

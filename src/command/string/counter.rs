@@ -5,9 +5,10 @@ use crate::command::keyspace::expire::expire_now;
 use crate::config::notify;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::text;
-use crate::engine::parse::{self, Time, is, operand};
+use crate::engine::parse::{self, Expiry, Time, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::store::entry::{Extras, Payload, ValueRef};
 use crate::text::long_double::LongDouble;
@@ -44,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         "key increment",
         "Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     ),
-    command("increx", -2, Group::String, increx).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
+    command("increx", -2, Group::String, increx).inspect(&Inspect::expiring(|args| Expiry::among_options(args, 2))).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "8.8.0",
         "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
         "Increments the numeric value of a key by a number and sets its expiration time. Uses 0 as initial value if the key doesn't exist.",

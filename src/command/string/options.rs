@@ -1,6 +1,6 @@
 //! What the options of SET and its relatives tell the engine before the command parses them.
 
-use crate::engine::parse::{self, is};
+use crate::engine::parse::{self, Expiry, is};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec::Usage::{self, Access, Delete, OW, RM, RW, Update};
 use shoal_protocol::resp::Args;
@@ -16,22 +16,28 @@ pub(super) const OF_SET: Inspect = Inspect {
         args.len() == 3
             || args.len() == 5 && ["ex", "px", "exat", "pxat"].iter().any(|unit| is(&args[3], unit))
     },
+    expiry: Some(|args| Expiry::among_options(args, 3)),
     has_tags: |args| args.from(3).iter().any(|word| is(word, "tags")),
     ..Inspect::NONE
 };
 
 pub(super) const OF_MSETEX: Inspect = Inspect {
-    is_conditional: |args| {
-        let count = parse::non_negative(&args[1]).unwrap_or(0);
-        parse::has_option(args.from(count.saturating_mul(2).saturating_add(2).min(args.len())), &["nx"])
-    },
-    ..Inspect::NONE
+    is_conditional: |args| parse::has_option(args.from(options_of_msetex(args)), &["nx"]),
+    ..Inspect::expiring(|args| Expiry::among_options(args, options_of_msetex(args)))
 };
+
+pub(super) const OF_GETEX: Inspect = Inspect::expiring(|args| Expiry::among_options(args, 2));
 
 pub(super) const OF_DELEX: Inspect = Inspect {
     usage: Some(|args| if args.from(2).iter().any(compares) { &[RW, Delete] } else { &[RM, Delete] }),
     ..Inspect::NONE
 };
+
+/// The position at which the options of an MSETEX request begin.
+fn options_of_msetex(args: Args) -> usize {
+    let count = args.get(1).and_then(|count| parse::non_negative(count).ok()).unwrap_or(0);
+    count.saturating_mul(2).saturating_add(2).min(args.len())
+}
 
 fn compares(word: &[u8]) -> bool {
     COMPARISONS.iter().any(|option| is(word, option))

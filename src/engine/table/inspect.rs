@@ -5,6 +5,7 @@ use super::spec::Usage;
 use crate::config::upstream::has_password;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
+use crate::engine::parse::Expiry;
 use crate::engine::place::rounds;
 use crate::engine::run::ahead::evaluating::Paths;
 use crate::engine::run::walk;
@@ -50,6 +51,8 @@ pub(crate) struct Inspect {
     pub(crate) counts: fn(Args) -> bool,
     /// Whether a request stores strings without needing what was there, not even for its reply.
     pub(crate) replaces: fn(Args) -> bool,
+    /// The expiry that a request gives to its keys or fields.
+    pub(crate) expiry: Option<fn(Args<'_>) -> Option<Expiry<'_>>>,
     /// Whether a request may set tags.
     pub(crate) has_tags: fn(Args) -> bool,
     /// Whether the argument at a position is a password or reveals access rights. Logs ask [`Inspect::hides`].
@@ -98,6 +101,12 @@ pub(crate) struct Concerned {
 }
 
 impl Inspect {
+    /// The expiry that a request sets, if any.
+    #[inline]
+    pub(crate) fn expiry_of<'a>(&self, args: Args<'a>) -> Option<Expiry<'a>> {
+        self.expiry?(args)
+    }
+
     /// For a command that may block: for how long the request asks to; [`Duration::MAX`] without a limit.
     pub(crate) fn longest_wait(&self, args: Args) -> Option<Duration> {
         let (time, unit) = (self.timeout)(args)?;
@@ -132,6 +141,7 @@ impl Inspect {
         is_conditional: |_| false,
         counts: |_| false,
         replaces: |_| false,
+        expiry: None,
         has_tags: |_| false,
         is_secret: |_, _| false,
         inner_request: None,
@@ -157,6 +167,11 @@ impl Inspect {
     /// The answers for a command whose arguments from `start` on are another request.
     pub(crate) const fn wrapping(start: usize) -> Inspect {
         Inspect { inner_request: Some(start), ..Inspect::NONE }
+    }
+
+    /// The answers for a command that sets this `expiry`.
+    pub(crate) const fn expiring(expiry: fn(Args<'_>) -> Option<Expiry<'_>>) -> Inspect {
+        Inspect { expiry: Some(expiry), ..Inspect::NONE }
     }
 
     /// The answers for a command that adds to a counter.

@@ -6,14 +6,13 @@
 
 use crate::engine::client::Requester;
 use crate::engine::keys::Purpose;
-use crate::engine::parse::is;
 use crate::engine::place::confined::is_confined;
 use crate::engine::place::distributed::runs_script;
 use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::{self, spec};
-use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::transaction::fingerprint;
+use crate::state::{State, unix_ms};
 use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
 
@@ -56,7 +55,8 @@ impl<'s> Overlaps<'s> {
                 return false;
             }
             // A value whose expiry has passed deletes its key.
-            let is_dated = args.iter().any(|arg| is(arg, "exat") || is(arg, "pxat") || is(arg, "absttl"));
+            let is_dated =
+                command.inspect.expiry_of(args).is_some_and(|it| it.is_absolute() || it.has_passed(unix_ms));
             let only_stores = !is_dated && Purpose::of(command, args) == Purpose::PlainWrite;
             spec::visit(command, args, &mut |at, _| uses.push((command, args, at, only_stores)));
         }

@@ -21,6 +21,12 @@ pub(crate) fn of_change(context: &mut RequestContext, raw: &[u8], partition: u8)
     wave_of_signal(context, kind.of_release(context.client), Some(partition), own)
 }
 
+/// Whether a change of several items has to wait until the earlier requests are answered. Its parts are sent at once, so no wave orders it.
+pub(crate) fn is_wide_change_held(context: &RequestContext) -> bool {
+    !context.client.pipeline.forwarded.is_empty()
+        && context.state.cluster.orders_all_writes(context.client.db)
+}
+
 /// Notes that the change in `raw` is about to run in this `partition` of this node.
 pub(crate) fn note_own_change(context: &mut RequestContext, raw: &[u8], partition: u8) {
     if are_own_changes_noted(context) {

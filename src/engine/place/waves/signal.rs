@@ -8,9 +8,9 @@ use crate::engine::client::Client;
 use crate::engine::memcache;
 use crate::engine::place::distributed::{Distributed, runs_script};
 use crate::engine::table::command::{Command, Group, flag};
-use crate::engine::table::facts::{Fact, ForFollowers};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
-use crate::state::State;
+use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Args;
 
 /// A request counts as the last of its pipeline if at most so many bytes follow it. That allows for a PING, or a no-op of memcached.
@@ -42,12 +42,11 @@ pub(crate) fn is_one(state: &State, db: usize, command: &Command, args: Args) ->
         || (command.flags.has(flag::WRITE) && state.cluster.orders_all_writes(db))
 }
 
-/// Whether a request deletes something that may be a lock, as a TTL of zero does too.
+/// Whether a request deletes something that may be a lock, as an expiry that has passed does too.
 #[inline]
 pub(super) fn releases(command: &Command, args: Args) -> bool {
-    let sets_ttl = command.group == Group::Generic && matches!(command.for_followers, ForFollowers::Lifetime);
     command.is(Fact::Releases)
-        || (sets_ttl && args.get(2).is_some_and(|ttl| ttl == b"0" || ttl.starts_with(b"-")))
+        || command.inspect.expiry_of(args).is_some_and(|expiry| expiry.has_passed(unix_ms))
 }
 
 impl Kind {
