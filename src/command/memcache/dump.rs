@@ -31,7 +31,7 @@ const SIZE_STEP: usize = 32;
 /// The progress of a scan.
 pub struct Walk {
     position: Position,
-    /// How often keys had moved between partitions when it began.
+    /// How often keys had moved between partitions when it last began anew.
     moves: u64,
     /// Number of items per size.
     sizes: BTreeMap<usize, u64>,
@@ -62,10 +62,10 @@ fn go_on(
         if is_done(*position) {
             return Stop::Done;
         }
-        let is_full = is_full(context) || (context.client.is_peer() && context.out.len() > PAGE_BYTES);
-        let Some(guard) = state.keyspace.try_enter(position.partition as u8).filter(|_| !is_full) else {
+        if is_full(context) || (context.client.is_peer() && context.out.len() > PAGE_BYTES) {
             return Stop::Paused;
-        };
+        }
+        let Some(guard) = state.keyspace.try_enter(position.partition as u8) else { return Stop::Paused };
         if !guard.is_led() || guard.is_misfiled() {
             return Stop::Unserved;
         }

@@ -279,9 +279,9 @@ impl Attempt {
         let per_node = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
         let mut scanned = Scanned::default();
         let mut args = OwnedArgs::from(request.args);
-        let mut partition =
-            scan::cursor(&request.args[1]).map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
-        if scan::cursor(&request.args[1]) == Ok(0) {
+        let cursor = scan::cursor(&request.args[1]).ok();
+        let mut partition = cursor.map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
+        if cursor == Some(0) {
             self.scan_looks = 0;
         }
         loop {

@@ -1,7 +1,7 @@
 //! memcached's listings cover the cluster, as frameworks clear a cache by deleting what one address lists.
 
 use super::PATIENT;
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::scripts::pipeline;
 use std::collections::BTreeSet;
 
@@ -39,6 +39,31 @@ fn any_node_lists_each_item_once() {
             client.line("stats items").expect("a reply").contains("items:1:number 20001\r\n")
         });
     }
+}
+
+#[test]
+fn a_listing_is_complete_through_a_join_and_a_failover() {
+    let mut cluster = Cluster::start_with(3, &PATIENT);
+    let all = BTreeSet::from_iter((0..5000).map(|n| format!("k{n}")));
+    pipeline(&mut cluster.nodes[0].connect(), all.iter().map(|key| format!("SET {key} x")));
+    let mut client = cluster.nodes[0].connect_memcached();
+    let mut list = || {
+        let listing = client.line("lru_crawler mgdump all").expect("a reply");
+        let listed = BTreeSet::from_iter(keys(&listing, "mg "));
+        assert!(listed.iter().eq(&all) && listing.ends_with("\nEN\r\n"), "{} keys", listed.len());
+    };
+    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &PATIENT));
+    cluster.await_that("the new node has its share", || {
+        list();
+        cluster.is_spread(4) && cluster.status().contains("left to do: nothing")
+    });
+    // The listing waits for this node's first partition.
+    signal(&cluster.nodes[1], "STOP");
+    std::thread::scope(|scope| {
+        scope.spawn(&mut list);
+        signal(&cluster.nodes[1], "KILL");
+    });
+    list();
 }
 
 #[test]
