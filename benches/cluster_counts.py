@@ -54,6 +54,20 @@ def put() -> bytes:
     return resp("SET", draw.choice(KEYS), VALUE)
 
 
+def rare_keys(count: int) -> list[str]:
+    """Keys that transactions seldom contend for, and that have no prefix which could become a region."""
+    return [f"n{draw.getrandbits(24)}" for _ in range(count)]
+
+
+def multi(count: int) -> bytes:
+    return resp("MULTI") + b"".join(resp("SET", key, "0") for key in rare_keys(count)) + resp("EXEC")
+
+
+def counting(count: int) -> bytes:
+    script = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 1"
+    return resp("EVAL", script, str(count), *rare_keys(count))
+
+
 ROWS = [
     Row("GET", get, FOUND_BYTES),
     Row("GET x16", get, FOUND_BYTES, depth=16, rounds=40),
@@ -66,6 +80,9 @@ ROWS = [
         4,
         rounds=100,
     ),
+    Row("MULTI of ten SETs", lambda: multi(10), 10 + 10 * len("+QUEUED\r\n+OK\r\n"), rounds=20),
+    Row("a script on two keys", lambda: counting(2), 4, rounds=40),
+    Row("a script on 84 keys", lambda: counting(84), 4, rounds=3),
     Row("GET, clients on all nodes", get, FOUND_BYTES, is_spread=True),
     Row("SET, clients on all nodes", put, 5, is_spread=True),
 ]

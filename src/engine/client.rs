@@ -200,16 +200,13 @@ impl Client {
         let author =
             Author { node: if node == state.cluster.me() { 0 } else { node }, client: caller.client };
         let request = InFlight { waiting: Waiting::Denied, ..InFlight::default() };
-        // A new id would come from a counter that all workers share, and the caller's may be that of another client
-        // here. No connection has the id 0.
-        let shared = state.clients.detached_as(0);
         Client {
             author,
             caller: Caller::Peer(Peer::default()),
             no_touch: caller.no_touch,
             imports: caller.imports,
             request,
-            ..Client::new(shared, Arc::clone(state.acl.peer()))
+            ..Client::new(state.clients.stand_in(), Arc::clone(state.acl.peer()))
         }
     }
 

@@ -70,8 +70,7 @@ pub struct BadEffect;
 impl Replayer {
     /// Creates a replayer for `state`.
     pub fn new(state: &State) -> Replayer {
-        // A new id would come from a counter that all workers share.
-        let client = Client::new(state.clients.detached_as(0), Arc::clone(state.acl.peer()));
+        let client = Client::new(state.clients.stand_in(), Arc::clone(state.acl.peer()));
         Replayer {
             client,
             out: Output::new(Proto::Resp2),
@@ -238,7 +237,7 @@ impl Replayer {
                 Effect::Clear { db } => clear(state, &mut held[0].1, db),
                 Effect::Swap { a, b } => held[0].1.swap(a, b),
                 Effect::Prepare { id, decider, change } => {
-                    let change = change.decode()?;
+                    let change = change.to_stored()?;
                     let now_ns = state.cluster.now_ns();
                     held[0].1.ledger_mut().follow_prepare(id, decider, change, now_ns);
                 }

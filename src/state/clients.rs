@@ -414,6 +414,7 @@ pub struct Clients {
     pub blocked: AtomicUsize,
     /// The memory that connections use, in bytes. A worker's count wraps if it frees what another has added.
     memory: PerWorker<AtomicUsize>,
+    stand_ins: PerWorker<OnceLock<Arc<ClientShared>>>,
     last_id: AtomicU64,
     /// The function that shuts down a socket, given its file descriptor.
     hang_up: OnceLock<fn(usize)>,
@@ -424,7 +425,7 @@ pub struct Clients {
 
 impl Clients {
     pub(crate) fn new(workers: usize) -> Clients {
-        Clients { memory: PerWorker::new(workers), ..Clients::default() }
+        Clients { memory: PerWorker::new(workers), stand_ins: PerWorker::new(workers), ..Clients::default() }
     }
 
     /// Has further connections get ids that no other node gives out, so that an id names one client in the whole cluster.
@@ -454,6 +455,12 @@ impl Clients {
     /// A client without a connection, which stands for an HTTP request from `addr` to `laddr` in ACL LOG.
     pub(crate) fn detached_at(&self, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
         self.create(true, addr, laddr, now_ms)
+    }
+
+    /// The client for which this worker runs commands on keys that come from other nodes. Such commands leave nothing in it, so one
+    /// serves for all. It has the id 0, which no connection has.
+    pub(crate) fn stand_in(&self) -> Arc<ClientShared> {
+        Arc::clone(self.stand_ins.own().get_or_init(|| self.detached_as(0)))
     }
 
     /// A client without a connection that has this `id`.

@@ -21,7 +21,7 @@ use super::sync::lock::{Guard as LockGuard, Lock, YIELDS, retry};
 use super::sync::queue::Queue;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
-use partition::{PARTITIONS, Partition};
+use partition::{PARTITIONS, Partition, PartitionSet};
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -35,27 +35,31 @@ pub type Guard<'a> = LockGuard<'a, Partition>;
 pub type Held<'a> = SmallVec<[(u8, Guard<'a>); 1]>;
 
 /// Scratch copies of a few partitions.
-pub struct ScratchPartitions(Vec<(u8, Lock<Partition>)>);
+pub struct ScratchPartitions {
+    numbers: PartitionSet,
+    copies: Vec<Lock<Partition>>,
+}
 
 impl ScratchPartitions {
-    /// Empty copies of `partitions` (ascending, without duplicates).
+    /// Empty copies of `partitions`.
     pub fn new(partitions: impl Iterator<Item = u8>, databases: usize) -> ScratchPartitions {
         let copy = || {
             let mut partition = Partition::new(databases);
             partition.replication = Some(Box::new(Replication::scratch()));
             Lock::new(partition)
         };
-        ScratchPartitions(partitions.map(|number| (number, copy())).collect())
+        let numbers = PartitionSet::from_iter(partitions);
+        ScratchPartitions { numbers, copies: numbers.iter().map(|_| copy()).collect() }
     }
 
     /// Enters all copies. No other thread uses them.
     pub fn enter(&self) -> Held<'_> {
-        self.0.iter().map(|(number, partition)| (*number, partition.lock())).collect()
+        self.numbers.iter().zip(self.copies.iter().map(Lock::lock)).collect()
     }
 
     /// Enters the copy of partition `number`, if there is one.
     pub fn enter_one(&self, number: u8) -> Option<Guard<'_>> {
-        self.0.iter().find(|(other, _)| *other == number).map(|(_, partition)| partition.lock())
+        self.numbers.contains(number).then(|| self.copies[usize::from(self.numbers.rank(number))].lock())
     }
 }
 

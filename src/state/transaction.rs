@@ -14,6 +14,7 @@ mod order;
 pub mod queue;
 pub(crate) mod regions;
 mod step;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -30,6 +31,7 @@ pub use messages::{
 pub use order::Place;
 pub(crate) use order::Sequencer;
 pub use step::{Call, Caller, Delegation, End, Expect, Output, Patience, Step, Stepped, Work};
+pub(crate) use stored::StoredChange;
 pub(crate) use vote::{Announcement, Share, Vote};
 pub use vote::{Ballot, Record, Status};
 pub(crate) use waits::{Awaited, Question};

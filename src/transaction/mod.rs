@@ -17,6 +17,7 @@ mod attempt;
 pub mod coordinator;
 mod delegate;
 mod foresight;
+mod forgetting;
 mod messages;
 mod outcome;
 pub mod participant;

@@ -91,11 +91,10 @@ async fn ask_all(net: &Net, partitions: PartitionSet, question: impl Fn(Partitio
         .await
 }
 
-fn statuses_in(answers: Vec<Answer>) -> Statuses {
+fn statuses_in(answers: Vec<Answer>) -> impl Iterator<Item = (u8, Status)> {
     answers
         .into_iter()
         .flat_map(|answer| if let Answer::Statuses(statuses) = answer { statuses } else { Vec::new() })
-        .collect()
 }
 
 /// Asks `partitions` for the status of `id`, and aborts it in those that have not voted.
@@ -104,6 +103,7 @@ pub(super) async fn poll(net: &Net, id: TransactionId, partitions: PartitionSet)
         ask_all(net, partitions, |partitions| Ask::Poll { id, partitions, place: None, gives_up: true })
             .await,
     )
+    .collect()
 }
 
 /// Raises the horizons to the `place` of `id`, and asks all its `partitions` for its status; `None` if a node whose
@@ -150,7 +150,7 @@ pub(super) async fn raise(
             Winner::Second(is_raised) => is_raised || all_raised(&ask_bystanders.await),
         },
     };
-    is_raised.then(|| statuses_in(answers))
+    is_raised.then(|| statuses_in(answers).collect())
 }
 
 /// The result of the future that has won a [`race`].
@@ -195,7 +195,7 @@ async fn raise_earlier(net: &Net, partitions: PartitionSet, place: Place) -> boo
     true
 }
 
-/// Tells `partitions` to commit `id` with this `record`, and returns their statuses; `None` if some have no node for
+/// Tells `partitions` to commit `id` with this `record`, and returns the statuses that have results; `None` if some have no node for
 /// too long. If the record has a place, the horizons must have been raised to it.
 pub(super) async fn commit(
     net: &Net,
@@ -216,8 +216,12 @@ pub(super) async fn commit(
         if answers.contains(&Answer::Busy) && net.worker().state.cluster.local_map().is_all_served() {
             retries = Retries::default();
         }
-        statuses.extend(statuses_in(answers));
-        partitions = partitions.without(&statuses.keys().copied().collect());
+        for (number, status) in statuses_in(answers) {
+            partitions = partitions.without(&PartitionSet::from_iter([number]));
+            if status.record().is_some_and(|record| !record.results.is_empty()) {
+                statuses.insert(number, status);
+            }
+        }
         if partitions.is_empty() {
             return Some(statuses);
         }

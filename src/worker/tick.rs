@@ -10,7 +10,7 @@ use crate::state::clients::limits;
 use crate::state::keyspace::access::Ageing;
 use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::keyspace::expiry::Expiry;
-use crate::state::keyspace::partition::PARTITIONS;
+use crate::state::keyspace::partition::{PARTITIONS, free_spare_undo_logs};
 use crate::state::stats::rates::Counts;
 use crate::state::unix_ms;
 use std::rc::Rc;
@@ -45,6 +45,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let (state, began) = (&worker.state, Instant::now());
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
+        free_spare_undo_logs();
         memory.look(state.stats.commands_processed());
 
         if worker.index == 0 {

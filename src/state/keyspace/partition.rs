@@ -40,6 +40,7 @@ pub(crate) use sharding::{Sharding, Unsharded};
 pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
 pub(crate) use slots::{has_hash_tag, hash_tag};
 pub(crate) use uncommitted::Uncommitted;
+pub(crate) use uncommitted::spare::free as free_spare_undo_logs;
 
 /// A key of one of the databases.
 pub type DbKey = (usize, Box<[u8]>);
@@ -306,8 +307,7 @@ impl Partition {
     pub(crate) fn ledger_effects(&self) -> Vec<u8> {
         let mut effects = Vec::new();
         if let Some(ledger) = &self.ledger {
-            ledger.claims.iter().for_each(|claim| claim.write(&mut effects));
-            ledger.decisions.iter().for_each(|(id, decision)| decision.write(&mut effects, *id));
+            ledger.write(&mut effects);
         }
         self.write_filing(&mut effects);
         self.write_warm_notes(&mut effects);

@@ -20,7 +20,7 @@ pub(crate) use decode::{Attach, Effect, Effects, Put, first_completion};
 pub use decode::{Reader, first_key};
 
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{PartitionChange, Record, TransactionId, encoded_len};
+use crate::state::transaction::{Record, StoredChange, TransactionId, encoded_len};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::table::Keyed;
@@ -259,11 +259,15 @@ pub fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
 
 /// Writes the effect that stores the prepared `change` of a transaction until its outcome is known. Only a
 /// two-phase commit has a `decider` here.
-pub fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: &PartitionChange) {
+pub(crate) fn write_prepare(out: &mut Vec<u8>, id: TransactionId, decider: u8, change: &StoredChange) {
     out.push(PREPARE);
     transaction(out, id);
     out.push(decider);
-    encoded(out, change);
+    let len = encoded_len(&change.effects.len()) + change.effects.len() + change.rest.len();
+    number(out, len as u64);
+    out.reserve(len + LATER_EFFECTS_BYTES);
+    bytes(out, &change.effects);
+    out.extend_from_slice(&change.rest);
 }
 
 /// Writes the effect that gives the change which `id` has just prepared the `terms` of a vote.
@@ -378,9 +382,9 @@ pub(crate) fn write_upstream(out: &mut Vec<u8>, db: usize, record: UpstreamRecor
     bytes(out, record.name);
 }
 
+/// Two [`number`]s. They are long, so they are appended at once.
 fn transaction(out: &mut Vec<u8>, id: TransactionId) {
-    number(out, id.node);
-    number(out, id.number);
+    out.extend_from_slice(postcard::to_slice(&id, &mut [0; 20]).expect("a number takes at most ten bytes"));
 }
 
 /// Writes a number in as few bytes as it needs (LEB128).

@@ -63,14 +63,16 @@ impl Coordinated {
         self.running.iter().all(|numbers| numbers.lock().is_empty())
     }
 
-    /// Records that all participants know the outcome of `id`.
-    pub(crate) fn note_forgettable(&self, id: TransactionId, partitions: PartitionSet) {
-        self.forgettable.own().lock().push((id, partitions));
+    /// Records that all participants know the outcome of `id`. Returns whether this worker has no other such record.
+    pub(crate) fn note_forgettable(&self, id: TransactionId, partitions: PartitionSet) -> bool {
+        let mut noted = self.forgettable.own().lock();
+        noted.push((id, partitions));
+        noted.len() == 1
     }
 
-    /// Takes what [`Coordinated::note_forgettable`] has recorded.
+    /// Takes what [`Coordinated::note_forgettable`] has recorded on this worker.
     pub(crate) fn take_forgettable(&self) -> Vec<(TransactionId, PartitionSet)> {
-        self.forgettable.iter().flat_map(|noted| std::mem::take(&mut *noted.lock())).collect()
+        std::mem::take(&mut self.forgettable.own().lock())
     }
 }
 
@@ -87,11 +89,14 @@ mod tests {
         assert!(coordinated.is_running(7) && !coordinated.is_idle());
         assert_eq!(coordinated.running(), [7]);
         run_beside(held(), 1, || {
-            coordinated.note_forgettable(TransactionId { node: 1, number: 7 }, PartitionSet::ALL);
+            let note =
+                |number| coordinated.note_forgettable(TransactionId { node: 1, number }, PartitionSet::ALL);
+            assert_eq!([note(6), note(7)], [true, false]);
+            assert_eq!(coordinated.take_forgettable().len(), 2);
+            assert!(note(8));
             coordinated.end(7);
         });
         assert!(!coordinated.is_running(7) && coordinated.is_idle());
-        assert_eq!(coordinated.take_forgettable().len(), 1);
         assert!(coordinated.take_forgettable().is_empty());
     }
 }

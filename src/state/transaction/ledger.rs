@@ -4,10 +4,11 @@
 //! Invariants: the locks of two unfinished claims never exclude each other. Only the primary knows of an open claim,
 //! which ends with its coordinator or its epoch. Prepared claims and decisions are as durable as the partition's keys.
 
-use super::{KeyLocks, Mode, PartitionChange, Place, Record, Status, TransactionId, Vote};
+use super::{KeyLocks, Mode, Place, Record, Status, StoredChange, TransactionId, Vote};
 use crate::state::keyspace::partition::{DbKey, PartitionSet, Uncommitted};
 use crate::state::replication::{Waits, effect};
 use crate::state::sync::event_count::EventCount;
+use hashbrown::HashMap;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,12 +19,14 @@ const WANTED_NS: u64 = 10_000_000;
 /// How long a prepared claim delays the hand-over of its partition, in ns. The claim can move with the partition, but
 /// then takes longer to finish.
 const HAND_OVER_DELAY_NS: u64 = 400_000_000;
+/// The table of decisions is not shrunk below this capacity.
+const MIN_DECISIONS: usize = 32;
 
 /// A partition's part in distributed transactions.
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub(crate) claims: Vec<Claim>,
-    pub(crate) decisions: BTreeMap<TransactionId, Decision>,
+    pub(crate) decisions: HashMap<TransactionId, Decision>,
     /// Keys whose blocked clients are served when a claim ends.
     pub(crate) deferred: BTreeSet<DbKey>,
     /// The keys that plain requests wait for, each with the mode they need and the time in ns when the entry expires.
@@ -84,7 +87,7 @@ pub(crate) enum Stage {
 /// A change that is applied if its transaction is committed.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    pub(crate) change: PartitionChange,
+    pub(crate) change: StoredChange,
     pub(crate) terms: Terms,
 }
 
@@ -271,7 +274,7 @@ impl Ledger {
         &mut self,
         id: TransactionId,
         decider: u8,
-        change: PartitionChange,
+        change: StoredChange,
         now_ns: u64,
     ) {
         let prepared = Prepared { change, terms: Terms::TwoPhase { decider, partners: Vec::new() } };
@@ -425,8 +428,16 @@ impl Ledger {
             })
     }
 
-    /// Forgets the requests that no longer wait.
+    /// Appends the effects that give a replica the prepared claims and the decisions.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.claims.iter().for_each(|claim| claim.write(out));
+        // A simulation has to repeat its bytes.
+        BTreeMap::from_iter(&self.decisions).into_iter().for_each(|(id, decision)| decision.write(out, *id));
+    }
+
+    /// Forgets the requests that no longer wait, and frees what a burst of decisions has left.
     pub(crate) fn tidy(&mut self, now_ns: u64) {
+        self.decisions.shrink_to(MIN_DECISIONS.max(4 * self.decisions.len()));
         self.wanted.get_mut().retain(|_, (_, until_ns)| now_ns < *until_ns);
     }
 

@@ -16,6 +16,7 @@ pub struct PartitionChange {
     #[serde(with = "wire::bytes")]
     pub effects: Vec<u8>,
     /// The keys that change.
+    #[serde(with = "wire::db_keys")]
     pub keys: Vec<(usize, Vec<u8>)>,
     /// The client's connection at the coordinator.
     pub client: u64,
@@ -73,6 +74,7 @@ pub struct Wanted {
     /// Keeps its place in the encoding.
     pub(crate) unused_flag: bool,
     /// The keys, in every database.
+    #[serde(with = "wire::keys")]
     pub keys: Vec<Vec<u8>>,
     pub(crate) unused: u8,
     /// Patterns: all matching keys are needed.

@@ -154,6 +154,7 @@ pub enum Work {
         /// Their database.
         db: usize,
         /// The keys.
+        #[serde(with = "wire::keys")]
         keys: Vec<Vec<u8>>,
     },
     /// No work: says that no request of a combined transaction spans partitions, so that its votes need not wait for the disk.

@@ -40,7 +40,7 @@ fn ledger_of(all: &[(u64, Mode)]) -> Ledger {
 }
 
 fn voted(vote: Vote) -> Stage {
-    Stage::Prepared(Box::new(Prepared { change: PartitionChange::default(), terms: Terms::Vote(vote) }))
+    Stage::Prepared(Box::new(Prepared { change: StoredChange::default(), terms: Terms::Vote(vote) }))
 }
 
 #[test]

@@ -52,9 +52,41 @@ pub(super) mod bytes {
     }
 }
 
+/// The encoding of a `Vec<Vec<u8>>`.
+pub(super) mod keys {
+    use super::{Bytes, Deserializer, Serializer};
+    use serde::Deserialize;
+    use serde_bytes::ByteBuf;
+
+    pub fn serialize<S: Serializer>(keys: &[Vec<u8>], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(keys.iter().map(|key| Bytes(key)))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.into_iter().map(ByteBuf::into_vec).collect())
+    }
+}
+
+/// The encoding of keys with their databases.
+pub(super) mod db_keys {
+    use super::{Bytes, Deserializer, Serializer};
+    use serde::Deserialize;
+    use serde_bytes::ByteBuf;
+
+    pub fn serialize<S: Serializer>(keys: &[(usize, impl AsRef<[u8]>)], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(keys.iter().map(|(db, key)| (db, Bytes(key.as_ref()))))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(usize, Vec<u8>)>, D::Error> {
+        let keys = Vec::<(usize, ByteBuf)>::deserialize(from)?;
+        Ok(keys.into_iter().map(|(db, key)| (db, key.into_vec())).collect())
+    }
+}
+
 /// The encoding of the arguments of a request.
 pub(super) mod args {
     use super::{Bytes, Deserializer, OwnedArgs, SeqAccess, Serializer, Visitor, fmt};
+    use smallvec::SmallVec;
 
     pub fn serialize<S: Serializer>(args: &OwnedArgs, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(args.as_args().iter().map(Bytes))
@@ -74,10 +106,13 @@ pub(super) mod args {
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<OwnedArgs, A::Error> {
-            let mut args = OwnedArgs::new();
-            while let Some(arg) = sequence.next_element::<&[u8]>()? {
-                args.push(arg);
+            let mut all = SmallVec::<[&[u8]; 8]>::new();
+            while let Some(arg) = sequence.next_element()? {
+                all.push(arg);
             }
+            let mut args = OwnedArgs::new();
+            args.reserve(all.len(), all.iter().map(|arg| arg.len()).sum());
+            args.extend(all);
             Ok(args)
         }
     }

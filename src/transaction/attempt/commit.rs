@@ -11,7 +11,9 @@ use crate::cluster::metadata::NodeId;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
-use crate::transaction::{ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, join_all, within};
+use crate::transaction::{
+    ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, forgetting, join_all, within,
+};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
@@ -191,7 +193,7 @@ impl Attempt {
         let (done, finished) = self.messages.announcement.is_some().then(oneshot::channel::<()>).unzip();
         let finishing = async move {
             if outcome::commit(&net, id, uncommitted, &record).await.is_some() {
-                net.worker().state.cluster.coordinated.note_forgettable(id, ballot.partitions);
+                forgetting::schedule(&net, id, ballot.partitions);
             }
             drop((running, done));
         };

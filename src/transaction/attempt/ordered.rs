@@ -10,9 +10,9 @@ use crate::engine::record::report::Detail;
 use crate::state::transaction::{
     Answer, Ask, Ballot, Call, Delegation, End, Mode, Output, Place, Record, Status, Stepped,
 };
-use crate::transaction::ask;
 use crate::transaction::delegate::Delegated;
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
+use crate::transaction::{ask, forgetting};
 
 /// The largest value that travels to a decider, in bytes.
 const MAX_CARRIED_BYTES: usize = 256 << 10;
@@ -46,7 +46,7 @@ impl Attempt {
         let statuses = outcome::commit(self.net(), self.id, ballot.partitions, &record)
             .await
             .ok_or(CommitError::Unknown)?;
-        self.state().cluster.coordinated.note_forgettable(self.id, ballot.partitions);
+        forgetting::schedule(self.net(), self.id, ballot.partitions);
         self.note_shares(&statuses)
     }
 

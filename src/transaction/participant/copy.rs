@@ -18,6 +18,7 @@ use crate::store::value::{Object, Stored};
 use crate::text::glob::Glob;
 use crate::transaction::Net;
 use shoal_protocol::resp::OwnedArgs;
+use std::borrow::Cow;
 
 /// Estimates the bytes of the values that `step` would copy now.
 pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
@@ -144,13 +145,14 @@ fn request_of(values: &Values) -> OwnedArgs {
 }
 
 /// The keys needed from a partition: those that are named, and those of the wanted databases that match the patterns.
-pub(super) fn wanted_of(
+pub(super) fn wanted_of<'w>(
     partition: &Partition,
-    wanted: &Wanted,
+    wanted: &'w Wanted,
     is_wanted_db: impl Fn(usize) -> bool,
-) -> Vec<Vec<u8>> {
-    let mut keys = wanted.keys.clone();
+) -> Cow<'w, [Vec<u8>]> {
+    let mut keys = Cow::from(&wanted.keys);
     if !wanted.patterns.is_empty() {
+        let keys = keys.to_mut();
         let tables = partition.dbs.iter().enumerate().filter(|(db, _)| is_wanted_db(*db));
         let stored_keys = tables.flat_map(|(_, table)| table.iter()).map(Keyed::key);
         let globs = Vec::from_iter(wanted.patterns.iter().map(|pattern| Glob::new(&pattern[..], false)));

@@ -13,8 +13,8 @@ use crate::state::pubsub::tracking::Author;
 use crate::state::replication::completions::Attempt;
 use crate::state::replication::{Haste, effect};
 use crate::state::transaction::{
-    Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, Terms,
-    TransactionId, Work, encode,
+    Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, StoredChange,
+    Terms, TransactionId, Work, encode,
 };
 use crate::state::unix_ms;
 use crate::transaction::messages::Announcing;
@@ -132,9 +132,9 @@ pub(super) async fn commit(
 ) -> Answer {
     let state = &*net.worker().state;
     let mut response = Response::new(net);
-    // A lost commit follows from the votes again, so only forgetting it has to wait for the disk (`overdue.rs`).
+    // A lost commit follows from the votes again, so only forgetting it has to wait for the disk (`forgetting.rs`).
     response.syncs = upgrade::has_previous(state);
-    let mut statuses = Vec::new();
+    let mut statuses = Vec::with_capacity(partitions.iter().count());
     let mut runner = None;
     let mut changes = VecMap::from_iter(changes);
     let mut committed = PartitionSet::default();
@@ -192,7 +192,7 @@ impl<'n> Response<'n> {
             is_decided_elsewhere: vote.ballot.decider.is_some(),
         };
         if !vote.ballot.is_ordered {
-            let mut partition = self.keep_prepared(id, (number, partition), &change)?;
+            let mut partition = self.keep_prepared(id, (number, partition), change)?;
             let decision = Decision {
                 partitions: vote.ballot.partitions,
                 record: Some(record),
@@ -244,25 +244,35 @@ impl<'n> Response<'n> {
         &mut self,
         id: TransactionId,
         (number, mut partition): (u8, Guard<'n>),
-        change: &PartitionChange,
+        change: StoredChange,
     ) -> Option<Guard<'n>> {
         let is_in_place = partition.claim(id).is_some_and(|claim| claim.uncommitted.is_some());
         self.keep(id, (number, &mut partition));
-        let is_empty = change.effects.is_empty() && change.events.is_empty();
-        if is_in_place || is_empty {
+        if is_in_place {
             return Some(partition);
         }
-        // This node has taken the partition over, or has undone the change for a snapshot.
+        let applied = change.decode().and_then(|change| self.apply(id, (number, partition), &change));
+        if applied.is_none() {
+            tracing::error!("a change of another node's transaction cannot be understood");
+        }
+        applied
+    }
+
+    /// Makes a `change` that is not in place, as this node has taken the partition over or has undone it for a snapshot.
+    fn apply(
+        &mut self,
+        id: TransactionId,
+        (number, partition): (u8, Guard<'n>),
+        change: &PartitionChange,
+    ) -> Option<Guard<'n>> {
+        if change.effects.is_empty() && change.events.is_empty() {
+            return Some(partition);
+        }
         let state = self.state();
         let mut replayer = Replayer::new(self.state());
         replayer.author =
             Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: change.client };
-        let changed =
-            replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready);
-        if changed.is_none() {
-            tracing::error!("a change of another node's transaction cannot be understood");
-        }
-        changed
+        replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready)
     }
 
     /// Commits what the ordered transaction `id` has done in its turn. It must have been resumed in this partition,

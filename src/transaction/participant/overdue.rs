@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
-use crate::transaction::{ANSWER_TIMEOUT, Net, ask, join_all, outcome, refile, within};
+use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
 use crate::upgrade;
 use crate::worker::Worker;
 use std::cell::RefCell;
@@ -76,7 +76,6 @@ pub async fn keep(net: Net) {
             continue;
         }
         upgrade::look_for_previous(&net.worker().state);
-        send_forgets(&net);
         net.worker().state.regions.update_tallies();
         let (transactions, is_misfiled) = sweep(net.worker());
         let version = net.worker().state.keyspace.regions_version();
@@ -187,39 +186,6 @@ async fn end_index_changes(net: &Net, owner: Owner) {
         Some(Status::Open | Status::Voted(_)) | None => return,
     };
     Changes::left_by(owner).end(&net.worker().state, is_committed, || net.sleep(DELAY)).await;
-}
-
-/// Tells the participants to forget the transactions of this coordinator that all of them have committed. Their disks must have the
-/// commits first, or a vote that a power cut brings back would take its transaction for aborted. What is left out becomes overdue.
-fn send_forgets(net: &Net) {
-    let mut committed = net.worker().state.cluster.coordinated.take_forgettable();
-    if committed.is_empty() {
-        return;
-    }
-    let net = Rc::clone(net);
-    Rc::clone(&net).spawn(Box::pin(async move {
-        let mut all = PartitionSet::default();
-        committed.iter().for_each(|(_, partitions)| all.extend(partitions));
-        let (net, shares) = (&net, outcome::primaries(&net, all));
-        let is_synced = async |node| {
-            upgrade::has_previous(&net.worker().state) || ask(net, node, Ask::AwaitDisk).await.is_done()
-        };
-        let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
-        let mut synced = PartitionSet::default();
-        shares
-            .values()
-            .zip(answers)
-            .filter(|(_, is_synced)| *is_synced)
-            .for_each(|(share, _)| synced.extend(share));
-        committed.retain(|(_, partitions)| synced.includes(partitions));
-        let decisions_in = |share: &PartitionSet| {
-            let all =
-                committed.iter().flat_map(|(id, partitions)| partitions.iter().map(|number| (*id, number)));
-            Vec::from_iter(all.filter(|(_, number)| share.contains(*number)))
-        };
-        join_all(shares.iter().map(|(node, share)| ask(net, *node, Ask::ForgetAll(decisions_in(share)))))
-            .await;
-    }));
 }
 
 /// Visits all partitions, and ends the claims for which no coordinator has to be asked. Returns the overdue

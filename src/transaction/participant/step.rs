@@ -18,6 +18,7 @@ use crate::transaction::Net;
 use crate::transaction::replies::reply_bytes;
 use crate::upgrade;
 use crate::worker::Worker;
+use crate::worker::prefetch::Expected;
 use std::collections::BTreeMap;
 
 /// Up to this age, a transaction starts again if it lacks memory that others have. It may not fit even alone.
@@ -25,6 +26,9 @@ const MEMORY_PATIENCE_NS: u64 = 5_000_000_000;
 
 /// After a longer wait for its first locks, a transaction's time is too early: it would shorten the TTLs that it sets.
 const MAX_TIMELY_WAIT_NS: u64 = 50_000_000;
+
+/// The keys of a step with so many pieces of work are prefetched.
+const MIN_PREFETCHED: usize = 3;
 
 /// The commands that wait for their transaction's turn, by partition.
 pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
@@ -145,7 +149,12 @@ async fn lock_and_work(
     })?;
     runner.set_time(worker, step.now_ms);
     let mut deferred = Deferred::new();
+    let mut expected = Expected::default();
+    if step.work.len() >= MIN_PREFETCHED {
+        step.work.iter().for_each(|work| expected.add(state, likely_key(work)));
+    }
     for work in std::mem::take(&mut step.work) {
+        expected.begin_next(state);
         if let Work::Defer(number, call) = work {
             deferred.entry(number).or_default().push(call);
             continue;
@@ -182,6 +191,15 @@ async fn lock_and_work(
             runner.stepped.now_ms.max(if has_waited_long { unix_ms() } else { expired_ms });
     }
     Ok((runner, deferred, copies))
+}
+
+/// A key that `work` probably uses, with its database.
+fn likely_key(work: &Work) -> Option<(usize, &[u8])> {
+    match work {
+        Work::Call(call) => Some((call.db, call.args.as_args().get(1)?)),
+        Work::Copy { wanted, .. } => Some((wanted.reads.db, wanted.keys.first()?)),
+        _ => None,
+    }
 }
 
 /// Waits until the replicas with read leases have all writes that a transaction is about to read in the `locked`

@@ -53,7 +53,7 @@ pub(super) async fn apply(net: &Net, id: TransactionId, partitions: PartitionSet
         let Prepared { change, terms: Terms::TwoPhase { partners, .. } } = &mut **prepared else { continue };
         let change = std::mem::take(change);
         let others: PartitionSet = partners.iter().copied().filter(|other| *other != number).collect();
-        let Some(mut partition) = response.keep_prepared(id, (number, partition), &change) else {
+        let Some(mut partition) = response.keep_prepared(id, (number, partition), change) else {
             answer = Answer::Unknown;
             continue;
         };

@@ -136,7 +136,7 @@ fn announcement_of(step: &Step, ballot: &Ballot, number: u8) -> Option<Box<Annou
 impl Response<'_> {
     /// Prepares what the open transaction of `step` has changed in a partition.
     fn prepare(&mut self, step: &Step, (number, partition): (u8, &mut Partition), vote: Vote) {
-        let mut claim = partition.ledger_mut().remove(step.id).expect("it is open");
+        let claim = partition.ledger_mut().claim_mut(step.id).expect("it is open");
         let change =
             claim.uncommitted.as_mut().map(|uncommitted| uncommitted.take_change(step.caller.client));
         claim.stage = Stage::Prepared(Box::new(Prepared {
@@ -146,8 +146,8 @@ impl Response<'_> {
         claim.since_ns = self.state().cluster.now_ns();
         claim.age = u64::MAX;
         claim.is_slow = false;
-        self.replicate((number, partition), Haste::NowUnawaited, |out| claim.write(out));
-        partition.ledger_mut().claims.push(claim);
+        partition.write_claim(step.id);
+        self.replicate((number, partition), Haste::NowUnawaited, |_| {});
     }
 
     /// Keeps what `id` has changed in place, and removes its claim. Returns the effects that the replicas lack.

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::state::transaction::{
-    self, Ballot, Call, Expect, KeyLocks, Mode, Prepared, Sequencer, Share, Stage, Status, Terms,
-    TransactionId, Vote,
+    self, Ballot, Call, Expect, KeyLocks, Mode, Prepared, Sequencer, Share, Stage, Status, StoredChange,
+    Terms, TransactionId, Vote,
 };
 
 fn id(number: u64) -> TransactionId {
@@ -71,10 +71,10 @@ fn undoing_a_transaction_leaves_the_other_changes_of_its_partition() {
     assert_eq!(contents(&primary), contents(&replica));
 }
 
-fn change() -> PartitionChange {
+fn change() -> StoredChange {
     let mut effects = Vec::new();
     effect::write_command(&mut effects, 0, 1, [&b"SET"[..], b"{t}a", b"1"].into_iter());
-    PartitionChange { effects, ..PartitionChange::default() }
+    StoredChange::new(effects, &[], 0, &[])
 }
 
 /// A replica that has got a full sync of the `source`.
@@ -120,7 +120,7 @@ fn a_full_sync_carries_votes_shares_and_decisions() {
     ledger.lock(id(1), 1, KeyLocks::on(b"{t}b", Mode::Ordered), 0);
     ledger.lock(id(2), 1, KeyLocks::on(b"{t}c", Mode::Write), 0);
     ledger.claims[0].stage = voted(change(), None);
-    ledger.claims[1].stage = voted(PartitionChange::default(), Some(share));
+    ledger.claims[1].stage = voted(StoredChange::default(), Some(share));
     ledger.claims[1].place = place;
     ledger
         .decisions

@@ -38,6 +38,15 @@ impl Partition {
         self.ledger()?.claim(id)
     }
 
+    /// Writes the effects that give the replicas the prepared claim of `id`.
+    pub(crate) fn write_claim(&mut self, id: TransactionId) {
+        if let Some(claim) = self.ledger.as_ref().and_then(|ledger| ledger.claim(id))
+            && let Some(own) = self.replication.as_mut().filter(|own| own.is_copied())
+        {
+            claim.write(own.effects());
+        }
+    }
+
     /// Whether a distributed transaction holds any of its keys, or has yet to refile it.
     #[inline]
     pub fn is_reserved(&self) -> bool {

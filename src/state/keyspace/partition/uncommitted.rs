@@ -6,11 +6,13 @@
 //! Invariant: only a primary has uncommitted changes, and those of a distributed transaction never outlive its
 //! claim.
 
+pub(crate) mod spare;
+
 use super::{DbKey, Dbs, Partition, Timed};
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Role;
-use crate::state::transaction::{Claim, Event, PartitionChange, TransactionId};
+use crate::state::transaction::{Claim, Event, PartitionChange, StoredChange, TransactionId};
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::entry::{Entry, Payload};
@@ -22,6 +24,9 @@ use hashbrown::{HashSet, HashTable};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Effects of up to so many bytes are copied, so that the partition keeps its buffer.
+const MAX_COPIED_BYTES: usize = 4 << 10;
 
 /// A record of the undo log.
 enum Undo {
@@ -42,6 +47,7 @@ enum Undo {
 }
 
 /// The uncommitted changes of a partition.
+#[derive(Default)]
 pub(crate) struct Uncommitted {
     /// The transaction; `None` for a script that holds the partition's lock.
     pub(crate) owner: Option<TransactionId>,
@@ -157,7 +163,7 @@ impl Uncommitted {
 
     /// Takes the `effects` of a command of a distributed transaction.
     fn take_effects(&mut self, effects: &mut Vec<u8>) {
-        if self.effects.is_empty() {
+        if self.effects.is_empty() && effects.len() > MAX_COPIED_BYTES {
             std::mem::swap(&mut self.effects, effects);
         }
         self.effects.append(effects);
@@ -177,13 +183,13 @@ impl Uncommitted {
     }
 
     /// The keys that may have changed, apart from those of whole databases.
-    fn keys(&self) -> Vec<(usize, Vec<u8>)> {
+    fn keys(&self) -> SmallVec<[(usize, &[u8]); 4]> {
         let logged = self.log.iter().filter_map(Undo::key);
         let others = self.expired.iter().chain(self.changed.iter().map(|(key, _)| key));
         let mut keys: SmallVec<[_; 4]> = logged.chain(others.map(|(db, key)| (*db, &**key))).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys.into_iter().map(|(db, key)| (db, key.to_vec())).collect()
+        keys
     }
 
     /// The keys whose watchers are yet to be told.
@@ -207,9 +213,8 @@ impl Uncommitted {
 
     /// The changes in the form in which replicas keep them until the outcome is known. `client` is the connection
     /// at the coordinator.
-    pub(crate) fn take_change(&mut self, client: u64) -> PartitionChange {
-        let (effects, events) = (std::mem::take(&mut self.effects), self.events.clone());
-        PartitionChange { effects, keys: self.keys(), client, events, ..PartitionChange::default() }
+    pub(crate) fn take_change(&mut self, client: u64) -> StoredChange {
+        StoredChange::new(std::mem::take(&mut self.effects), &self.keys(), client, &self.events)
     }
 
     /// The bytes of the effects that [`Uncommitted::take_change`] would take.
@@ -266,24 +271,9 @@ impl Partition {
     /// Makes all changes from now on undoable, for `owner`. `number` is the partition's own.
     pub(crate) fn begin_undoable(&mut self, number: u8, owner: Option<TransactionId>) {
         debug_assert!(self.is_led());
-        self.continue_undoable(Box::new(Uncommitted {
-            owner,
-            is_running: true,
-            number,
-            log: Vec::new(),
-            saved: HashTable::new(),
-            expired: Vec::new(),
-            attached: Vec::new(),
-            changed: Vec::new(),
-            watchers: Vec::new(),
-            events: Vec::new(),
-            deferred: Vec::new(),
-            effects: Vec::new(),
-            timed: Timed::default(),
-            filed: None,
-            warm_keys: Vec::new(),
-            removed: Vec::new(),
-        }));
+        let mut uncommitted = spare::take();
+        (uncommitted.owner, uncommitted.is_running, uncommitted.number) = (owner, true, number);
+        self.continue_undoable(uncommitted);
     }
 
     /// Adds all changes from now on to these `uncommitted` ones.
@@ -351,7 +341,7 @@ impl Partition {
     /// Keeps the uncommitted changes, and tells everybody of them but the replicas. Returns the effects that these
     /// lack.
     pub(crate) fn keep_changes(&mut self, state: &State) -> Vec<u8> {
-        let Some(uncommitted) = self.interrupt_undoable() else { return Vec::new() };
+        let Some(mut uncommitted) = self.interrupt_undoable() else { return Vec::new() };
         debug_assert!(
             self.replication.as_ref().is_none_or(|own| !matches!(own.role, Role::Replica | Role::None)),
             "only a primary has uncommitted changes"
@@ -360,18 +350,20 @@ impl Partition {
         if uncommitted.owner.is_some() {
             self.remember_again(&uncommitted);
         }
-        let Uncommitted { log, removed, changed, watchers, events, effects, .. } = *uncommitted;
-        removed.into_iter().for_each(|(db, h)| self.dbs[db].count_removal(h));
+        let Uncommitted { log, removed, changed, watchers, events, effects, .. } = &mut *uncommitted;
+        removed.iter().for_each(|(db, h)| self.dbs[*db].count_removal(*h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
-        state.notify_all(self, &events);
-        for undo in log {
+        state.notify_all(self, events);
+        for undo in log.drain(..) {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
                 Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![*table])),
                 Undo::Absent(_) | Undo::Part(..) | Undo::Moved(..) | Undo::Remains(..) | Undo::Swap(..) => {}
             }
         }
+        let effects = std::mem::take(effects);
+        spare::give_back(uncommitted);
         effects
     }
 

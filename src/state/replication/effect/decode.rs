@@ -8,7 +8,7 @@ use super::{UpstreamRecord, kind};
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::exported::Exported;
-use crate::state::transaction::{PartitionChange, TransactionId};
+use crate::state::transaction::{StoredChange, TransactionId};
 use crate::store::attachment::Attachment;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
 use crate::store::rdb::{self, Value};
@@ -347,14 +347,14 @@ pub(crate) struct Attach<'a> {
     pub(crate) attachment: Attachment<'a>,
 }
 
-/// A [`PartitionChange`] as it is stored.
+/// A [`StoredChange`] within an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EncodedChange<'a>(&'a [u8]);
 
 impl<'a> EncodedChange<'a> {
-    /// A copy of the change; `None` if it is damaged.
-    pub(crate) fn decode(self) -> Option<PartitionChange> {
-        postcard::from_bytes(self.0).ok()
+    /// A copy of the change; `None` if its effects are truncated.
+    pub(crate) fn to_stored(self) -> Option<StoredChange> {
+        StoredChange::read(self.0)
     }
 
     /// The change's effects, read without decoding its later fields; `None` if they are truncated.

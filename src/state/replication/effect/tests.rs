@@ -3,6 +3,7 @@ use super::staged::{StagedArgument, StagedEffect};
 use super::*;
 use crate::state::replication::exported::{Audience, Exported};
 use crate::state::replication::staging::Shape;
+use crate::state::transaction::PartitionChange;
 use crate::store::attachment::Attachment;
 use crate::store::entry::{Extras, Payload};
 use crate::store::types::list::List;
@@ -47,7 +48,12 @@ fn encoding_of(put: Put<'_>) -> Option<&'static str> {
 }
 
 fn change() -> PartitionChange {
-    PartitionChange { effects: vec![5, 2], ..PartitionChange::default() }
+    PartitionChange {
+        effects: vec![5, 2],
+        keys: vec![(3, b"k".to_vec())],
+        client: 8,
+        ..PartitionChange::default()
+    }
 }
 
 fn samples_of_keys() -> Vec<Sample> {
@@ -159,11 +165,16 @@ fn samples_of_partitions() -> Vec<Sample> {
     let encoded = postcard::to_stdvec(&change()).unwrap();
     vec![
         sample(
-            |out| write_prepare(out, ID, 200, &change()),
+            |out| {
+                let PartitionChange { effects, keys, client, events, .. } = change();
+                let keys = Vec::from_iter(keys.iter().map(|(db, key)| (*db, &key[..])));
+                write_prepare(out, ID, 200, &StoredChange::new(effects, &keys, client, &events))
+            },
             &[&b"\x07\x07\x09\xc8"[..], &[encoded.len() as u8], &encoded].concat(),
             |effect| {
                 let Effect::Prepare { id: ID, decider: 200, change: stored } = effect else { return false };
-                stored.decode() == Some(change()) && stored.effects() == Some(&[5, 2][..])
+                stored.to_stored().and_then(StoredChange::decode) == Some(change())
+                    && stored.effects() == Some(&[5, 2][..])
             },
         ),
         sample(

@@ -41,7 +41,7 @@ fn a_vote_keeps_its_bytes() {
     primary.claims[0].stage = voted(Vote { ballot, share, results: b"r".to_vec(), announcement: None });
 
     let mut replica = Ledger::default();
-    replica.follow_prepare(id(4), 0, PartitionChange::default(), 0);
+    replica.follow_prepare(id(4), 0, StoredChange::default(), 0);
     assert!(replica.follow_vote(id(5), &terms).is_none());
     assert!((0..terms.len()).all(|len| replica.follow_vote(id(4), &terms[..len]).is_none()));
     assert!(replica.follow_vote(id(4), &terms).is_some());
@@ -54,7 +54,7 @@ fn a_vote_keeps_its_bytes() {
     // Connection 8, held, for node 9, with one message after three keys.
     let announced = [&terms, &b"\x08\x01\x01\x09\x01\x00\x01c\x01t\x01\x03"[..]].concat();
     let (mut replica, mut written) = (Ledger::default(), Vec::new());
-    replica.follow_prepare(id(4), 0, PartitionChange::default(), 0);
+    replica.follow_prepare(id(4), 0, StoredChange::default(), 0);
     assert!(replica.follow_vote(id(4), &announced).is_some());
     let told = replica.claims[0].vote().unwrap().announcement.as_ref().unwrap();
     assert_eq!((told.client, &*told.nodes, &*told.messages[0].text), (8, &[9][..], &b"t"[..]));

@@ -1,0 +1,46 @@
+//! Tells the participants to forget the transactions that all of them have committed.
+//!
+//! Their disks must have the commits first, or a vote that a power cut brings back would take its transaction for aborted. What is left
+//! out becomes overdue (`participant/overdue.rs`). Each worker sees to its own transactions, as their decisions lie in its memory.
+
+use super::{Net, ask, join_all, outcome};
+use crate::process::until_due_at;
+use crate::state::keyspace::partition::PartitionSet;
+use crate::state::transaction::{Ask, TransactionId};
+use crate::upgrade;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The transactions of so long a time share their messages.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Has the `partitions` of `id` forget it soon.
+pub(super) fn schedule(net: &Net, id: TransactionId, partitions: PartitionSet) {
+    if net.worker().state.cluster.coordinated.note_forgettable(id, partitions) {
+        net.spawn(Box::pin(forget_noted(Rc::clone(net))));
+    }
+}
+
+async fn forget_noted(net: Net) {
+    let (net, state) = (&net, &*net.worker().state);
+    net.sleep(until_due_at(INTERVAL, state.cluster.now_ns())).await;
+    let mut committed = state.cluster.coordinated.take_forgettable();
+    let mut all = PartitionSet::default();
+    committed.iter().for_each(|(_, partitions)| all.extend(partitions));
+    let shares = outcome::primaries(net, all);
+    let is_synced =
+        async |node| upgrade::has_previous(state) || ask(net, node, Ask::AwaitDisk).await.is_done();
+    let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
+    let mut synced = PartitionSet::default();
+    shares
+        .values()
+        .zip(answers)
+        .filter(|(_, is_synced)| *is_synced)
+        .for_each(|(share, _)| synced.extend(share));
+    committed.retain(|(_, partitions)| synced.includes(partitions));
+    let decisions_in = |share: &PartitionSet| {
+        let all = committed.iter().flat_map(|(id, partitions)| partitions.iter().map(|number| (*id, number)));
+        Vec::from_iter(all.filter(|(_, number)| share.contains(*number)))
+    };
+    join_all(shares.iter().map(|(node, share)| ask(net, *node, Ask::ForgetAll(decisions_in(share))))).await;
+}
