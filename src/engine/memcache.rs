@@ -7,9 +7,10 @@ use super::record;
 use super::table::footprint::Footprint;
 use crate::config::id;
 use crate::engine::place::forwarded;
-use crate::state::State;
+use crate::state::{State, unix_ms};
+use crate::text::number::parse_i64;
 use shoal_protocol::memcache::binary::{self, Frame};
-use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb};
+use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb, expires_at};
 use shoal_protocol::resp::OwnedArgs;
 use shoal_protocol::resp::{Args, Span};
 use smallvec::smallvec;
@@ -61,17 +62,36 @@ pub(crate) fn each_key(state: &State, raw: &[u8], visit: impl FnMut(&[u8])) {
 
 /// The opcodes of `delete` in the binary protocol, and of its quiet form.
 pub(crate) const DELETE: [u8; 2] = [0x04, 0x14];
+const BINARY_HEADER_BYTES: usize = 24;
 
-/// Whether the request of either protocol that is in `raw` deletes its item, as a negative TTL does too.
+/// Whether the request of either protocol that is in `raw` deletes its item, as an expiry that has passed does too.
 pub(crate) fn is_deletion(raw: &[u8]) -> bool {
-    if let [binary::MAGIC, opcode, ..] = raw {
-        return DELETE.contains(opcode);
-    }
-    let request = raw.trim_ascii_start();
-    let mut signs = memchr::memchr2_iter(b'-', b'\n', request).take_while(|at| request[*at] == b'-');
-    request.starts_with(b"delete ")
-        || request.starts_with(b"md ")
-        || signs.any(|at| matches!(request[..at], [.., b' '] | [.., b' ', b'T']))
+    let exptime = match raw {
+        [binary::MAGIC, opcode, ..] if DELETE.contains(opcode) => return true,
+        // The extras of a store or a touch end with it.
+        [binary::MAGIC, _, _, _, extras @ (4 | 8), ..] => {
+            let bytes = raw.get(..BINARY_HEADER_BYTES + usize::from(*extras)).and_then(<[u8]>::last_chunk);
+            bytes.map(|bytes| u32::from_be_bytes(*bytes).into())
+        }
+        [binary::MAGIC, ..] => None,
+        _ => {
+            let line = &raw[..memchr::memchr(b'\n', raw).unwrap_or(raw.len())];
+            let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+            let word = match words.next().unwrap_or_default() {
+                b"delete" | b"md" => return true,
+                b"set" | b"add" | b"replace" | b"cas" => words.nth(2),
+                b"touch" => words.nth(1),
+                b"gat" | b"gats" => words.next(),
+                b"ms" | b"mg" | b"ma" => words.skip(1).find_map(|flag| flag.strip_prefix(b"T")),
+                _ => None,
+            };
+            word.and_then(parse_i64)
+        }
+    };
+    exptime.is_some_and(|exptime| {
+        // Only a Unix time comes out as it went in.
+        exptime < 0 || (expires_at(exptime, 1) == Some(exptime) && exptime <= unix_ms() / 1000)
+    })
 }
 
 /// The part that has the nodes which serve its keys answer the read in `raw`.
@@ -155,4 +175,34 @@ pub(crate) fn words_and_data<'r>(request: &binary::Request<'r>) -> (OwnedArgs, O
         | Request::Ignored => {}
     }
     (words, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shoal_testkit::memcache_binary::Packet;
+
+    #[test]
+    fn only_the_expiry_of_a_write_makes_it_a_deletion() {
+        let deletions = "delete k|md k q|set k 0 -1 1|cas  k 0 2592001 1 7|touch k -1|gat -1 a b|mg k v T-1|ms k 1 T2592001";
+        let others = "set -1 0 0 1|set T-1 0 2592000 1|add k 0 4000000000 1|append k 0 -1 1|incr -1 1|mg T-1 v|ms k 2 T9|set";
+        for (lines, deletes) in [(deletions, true), (others, false)] {
+            for line in lines.split('|') {
+                assert_eq!(is_deletion(format!("{line}\r\n -1 T-1\r\n").as_bytes()), deletes, "{line}");
+            }
+        }
+        let past = 2_592_001_u32.to_be_bytes();
+        for (opcode, extras, deletes) in [
+            (0x04, vec![], true),
+            (0x1c, past.to_vec(), true),
+            (0x01, [[0; 4], past].concat(), true),
+            (0x01, [past, [0; 4]].concat(), false),
+        ] {
+            assert_eq!(
+                is_deletion(&Packet::request(opcode, &extras, b"k", &[]).bytes()),
+                deletes,
+                "{extras:?}"
+            );
+        }
+    }
 }

@@ -103,8 +103,8 @@ impl<'a> Expiry<'a> {
 
     /// The one among the options that begin at the position `from`.
     pub(crate) fn among_options(args: Args<'a>, from: usize) -> Option<Expiry<'a>> {
-        (from..args.len().saturating_sub(1))
-            .find_map(|at| Some(Expiry { time: Time::of_option(&args[at])?, amount: args.get(at + 1)? }))
+        let mut words = outside_lists(args.from(from));
+        Some(Expiry { time: words.find_map(Time::of_option)?, amount: words.next()? })
     }
 
     /// Whether it is a Unix time, which may pass before the request runs.
@@ -112,7 +112,7 @@ impl<'a> Expiry<'a> {
         matches!(self.time, Time::UnixSeconds | Time::UnixMillis)
     }
 
-    /// Whether it deletes at once. Only a Unix time needs the clock.
+    /// Whether it is not in the future. Only a Unix time needs the clock.
     pub(crate) fn has_passed(self, unix_ms: impl FnOnce() -> i64) -> bool {
         if !self.is_absolute() {
             return matches!(self.amount, b"0" | [b'-', ..]);
@@ -130,20 +130,45 @@ pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError
 
 /// Whether any of `options` is among the `words`, outside a list of tags, or of fields with their values.
 pub(crate) fn has_option(words: Args, options: &[&str]) -> bool {
+    outside_lists(words).any(|word| options.iter().any(|option| is(word, option)))
+}
+
+/// The `words` without any list of tags, or of fields with their values.
+fn outside_lists(words: Args<'_>) -> impl Iterator<Item = &[u8]> {
     let mut words = words.iter();
-    while let Some(word) = words.next() {
+    std::iter::from_fn(move || {
+        let word = words.next()?;
         if is(word, "tags") || is(word, "fields") {
             let width = if is(word, "tags") { 1 } else { 2 };
             let count = words.next().and_then(|count| int(count).ok()).unwrap_or(0);
             words.by_ref().take((count as usize).saturating_mul(width)).for_each(drop);
-        } else if options.iter().any(|option| is(word, option)) {
-            return true;
         }
-    }
-    false
+        Some(word)
+    })
 }
 
 /// Whether the argument at `index` is one of the `count` after `word`.
 pub(crate) fn follows(args: Args, index: usize, word: &str, count: usize) -> bool {
     (1..=count).any(|back| index > back && is(&args[index - back], word))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::engine::table;
+    use shoal_protocol::resp::OwnedArgs;
+
+    #[test]
+    fn the_rows_find_an_expiry_that_has_passed() {
+        let passed = "EXPIRE k 0|PEXPIRE k -1|EXPIREAT k 5|PEXPIREAT k 5000|SET k v TAGS 1 ex PXAT 1|GETEX k exat 1|MSETEX 1 k v EXAT 1|\
+                      HEXPIRE k 0 FIELDS 1 f|HGETEX k EX 0 FIELDS 1 f|HSETEX k PX 0 FIELDS 1 f v|RESTORE k 1 v ABSTTL|INCREX k PXAT 1";
+        let others = "EXPIRE k 1|EXPIREAT k 6|EXPIREAT k x|SET k v|SET k v EX|SET k ex 0|SET k v EX 60|SET k v TAGS 2 ex 0|MSETEX 1 ex 0|\
+                      MSETEX 9 k v|HSETEX k FIELDS 2 px 0 py 0|RESTORE k 1 v|RESTORE k 0 v ABSTTL";
+        for (lines, has_passed) in [(passed, true), (others, false)] {
+            for line in lines.split('|') {
+                let args = OwnedArgs::from_iter(line.split(' '));
+                let expiry = table::find(args.as_args()).unwrap().command.inspect.expiry_of(args.as_args());
+                assert_eq!(expiry.is_some_and(|expiry| expiry.has_passed(|| 5000)), has_passed, "{line}");
+            }
+        }
+    }
 }

@@ -29,7 +29,6 @@ const SPARSE_PERCENT: usize = 85;
 /// A block of this size is returned to the system part by part while it is copied to a larger one.
 const HUGE_BYTES: usize = 16 << 20;
 const COPIED_AT_ONCE: usize = 1 << 20;
-/// Asking for no alignment saves a third of an allocation's instructions.
 const WORD_BYTES: usize = size_of::<usize>();
 
 static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
@@ -51,6 +50,7 @@ unsafe impl GlobalAlloc for Mimalloc {
         if mapped::takes(layout.size(), layout.align()) {
             return pages::map(layout.size());
         }
+        // Asking for no alignment saves a third of the instructions.
         // SAFETY: the caller's contract is the same, and all blocks have the alignment of a word.
         unsafe {
             if layout.align() <= WORD_BYTES {

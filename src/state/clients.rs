@@ -457,8 +457,8 @@ impl Clients {
         self.create(true, addr, laddr, now_ms)
     }
 
-    /// The client for which this worker runs commands on keys that come from other nodes. Such commands leave nothing in it, so one
-    /// serves for all. It has the id 0, which no connection has.
+    /// The client for which this worker runs the commands of distributed transactions, and replays effects. Nobody reads what they store in
+    /// it, so one serves for all. It has the id 0, which no connection has.
     pub(crate) fn stand_in(&self) -> Arc<ClientShared> {
         Arc::clone(self.stand_ins.own().get_or_init(|| self.detached_as(0)))
     }

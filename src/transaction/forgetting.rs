@@ -1,7 +1,7 @@
 //! Tells the participants to forget the transactions that all of them have committed.
 //!
 //! Their disks must have the commits first, or a vote that a power cut brings back would take its transaction for aborted. What is left
-//! out becomes overdue (`participant/overdue.rs`). Each worker sees to its own transactions, as their decisions lie in its memory.
+//! out becomes overdue (`participant/overdue.rs`). Each worker sees to its own transactions, so that it frees what it has allocated.
 
 use super::{Net, ask, join_all, outcome};
 use crate::process::until_due_at;
@@ -11,7 +11,7 @@ use crate::upgrade;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The transactions of so long a time share their messages.
+/// For how long transactions are collected into one message.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Has the `partitions` of `id` forget it soon.

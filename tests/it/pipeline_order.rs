@@ -94,6 +94,7 @@ fn a_lock_is_released_after_the_write_that_it_guards() {
             Shape::Text("set {a}# 0 0 8; withheld; touch # -1"),
             Shape::Text("set {a}# 0 0 8; withheld; replace # 0 -1 1; 2"),
             Shape::Text("set {a}# 0 0 8; withheld; mg # T-1"),
+            Shape::Text("set {a}# 0 0 8; withheld; gat -1 #"),
             Shape::Binary,
         ],
     );

@@ -36,7 +36,7 @@ pub(super) fn text(
     if tells_of_use(request) && awaits_report(context, request) {
         return Some(Flow::Reserved);
     }
-    if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context) {
+    if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context, raw) {
         return Some(Flow::Contended);
     }
     context.client.request.item_read = item_read(request);
@@ -238,7 +238,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
     if !context.state.cluster.is_on() || context.client.is_peer() {
         return None;
     }
-    if context.client.pipeline.waves.last > 0 || waves::items::is_wide_change_held(context) {
+    if context.client.pipeline.waves.last > 0 || waves::items::is_wide_change_held(context, raw) {
         return Some(Flow::Contended);
     }
     let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };

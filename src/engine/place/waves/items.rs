@@ -21,10 +21,10 @@ pub(crate) fn of_change(context: &mut RequestContext, raw: &[u8], partition: u8)
     wave_of_signal(context, kind.of_release(context.client), Some(partition), own)
 }
 
-/// Whether a change of several items has to wait until the earlier requests are answered. Its parts are sent at once, so no wave orders it.
-pub(crate) fn is_wide_change_held(context: &RequestContext) -> bool {
+/// Whether the change of several items in `raw` has to wait until the earlier requests are answered. Its parts are sent at once, so no wave orders it.
+pub(crate) fn is_wide_change_held(context: &RequestContext, raw: &[u8]) -> bool {
     !context.client.pipeline.forwarded.is_empty()
-        && context.state.cluster.orders_all_writes(context.client.db)
+        && Kind::of_item(context.state, context.client.db, raw).is_some()
 }
 
 /// Notes that the change in `raw` is about to run in this `partition` of this node.

@@ -5,7 +5,7 @@ use super::Uncommitted;
 use std::cell::RefCell;
 use std::mem;
 
-/// How many a thread keeps at most.
+/// How many undo logs a thread keeps at most.
 const MAX_COUNT: usize = 256;
 /// One that has grown beyond so many records is not kept.
 const MAX_RECORDS: usize = 16;
@@ -15,7 +15,7 @@ thread_local! {
     static SPARE: RefCell<Vec<Box<Uncommitted>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An empty one.
+/// An empty undo log.
 pub(super) fn take() -> Box<Uncommitted> {
     SPARE.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
@@ -37,7 +37,7 @@ pub(super) fn give_back(mut used: Box<Uncommitted>) {
     });
 }
 
-/// Frees those of this thread, as they count against `maxmemory`.
+/// Frees the spare undo logs of this thread, as they count against `maxmemory`.
 pub(crate) fn free() {
     SPARE.take();
 }
