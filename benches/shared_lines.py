@@ -286,9 +286,11 @@ def in_a_cluster(shoal: str, only: str) -> Iterator[Finding]:
             served = [keys_of(slots_of(nodes[primary])) for primary in primaries]
             keys = [[served[at % len(served)][client][at] for at in range(KEYS)] for client in (0, 1)]
             for name, exchange in chosen(loads, role, only).items():
-                # Each node has a copy of all keys, and would answer from that.
-                is_read = exchange is TRANSACTIONS["transaction of GETs"]
-                nodes[asked].client.ask("CONFIG", "SET", "read-from", "primary" if is_read else read_from)
+                # Each node has a copy of all keys, and would answer a transaction of GETs from that. The read leases of earlier
+                # loads must end too: each renewal waits for the unsent commits in all lanes, at a pace of its own.
+                nodes[asked].client.ask(
+                    "CONFIG", "SET", "read-from", "primary" if loads is TRANSACTIONS else read_from
+                )
                 before = figure(nodes[asked], "shoal_transactions_locked")
                 yield measure(node, clients[asked], name, exchange, keys)
                 distributed = figure(nodes[asked], "shoal_transactions_locked") - before

@@ -153,9 +153,12 @@ mod long {
     use super::*;
     use crate::harness::cluster::signal;
 
-    /// The messages between the nodes for requests of many clients that arrive together.
-    fn messages(workers: &str, request: &str) -> i64 {
-        let cluster = Cluster::start_with(3, &["--workers", workers, "--cluster-lease-time", "3000"]);
+    /// The messages between the nodes for requests of many clients that arrive together. `None` if one has lost its core for so
+    /// long that its command counts as slow, which makes all clients leave their host.
+    fn messages(workers: &str, request: &str) -> Option<i64> {
+        let directives =
+            ["--workers", workers, "--cluster-lease-time", "3000", "--slowlog-log-slower-than", "30000"];
+        let cluster = Cluster::start_with(3, &directives);
         let mut clients = crowd(&cluster.nodes[0], 128);
         let mut after_rounds = |rounds: usize| -> i64 {
             for _ in 0..rounds {
@@ -171,7 +174,11 @@ mod long {
             costs.map(|costs| costs.items()[1].int().expect("a count")).sum()
         };
         let before = after_rounds(5);
-        after_rounds(50) - before
+        let count = after_rounds(50) - before;
+        let slow = cluster.nodes[0].connect().line("SLOWLOG GET -1").expect("a reply");
+        let is_of_load =
+            |entry: &shoal_testkit::Value| request.starts_with(&*text(&entry.items()[3].items()[0]));
+        (!slow.items().iter().any(is_of_load)).then_some(count)
     }
 
     /// Sixteen workers caused five times as many, or more.
@@ -179,7 +186,11 @@ mod long {
     fn more_workers_cause_at_most_twice_the_messages() {
         for request in ["SET k# v\r\n", "MSET a# 1 b# 2\r\n"] {
             repeat_if_stalled(|| {
-                let counts = ["1", "4", "16", "64"].map(|workers| messages(workers, request));
+                let counts = ["1", "4", "16", "64"].map(|workers| {
+                    (0..3)
+                        .find_map(|_| messages(workers, request))
+                        .unwrap_or_else(|| disturbed("commands are slow"))
+                });
                 println!("{request:?}: {counts:?}");
                 if counts.iter().any(|count| *count > 2 * counts[0]) {
                     disturbed(format!("{request:?}: {counts:?}"));
