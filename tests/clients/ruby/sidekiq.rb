@@ -100,12 +100,19 @@ def jobs_are_put_off
   due
 end
 
+# A producer does the killing, as another thread might get its turn only after the last job.
+def produce(first)
+  first.step(STREAM - 1, 3) do |number|
+    if number == STREAM / 2
+      await_runs('stream', STREAM / 10)
+      Process.kill('KILL', Integer(ENV.fetch('VICTIM_PID')))
+    end
+    add('stream', number)
+  end
+end
+
 def a_node_dies_under_load
-  producers = Array.new(3) { |first| Thread.new { first.step(STREAM - 1, 3) { |number| add('stream', number) } } }
-  await_runs('stream', STREAM / 10)
-  Process.kill('KILL', Integer(ENV.fetch('VICTIM_PID')))
-  check 'jobs are being added at the kill', true, producers.any?(&:alive?)
-  producers.each(&:join)
+  Array.new(3) { |first| Thread.new { produce(first) } }.each(&:join)
   await_runs('stream', STREAM)
 end
 
