@@ -38,6 +38,7 @@ pub mod notify;
 pub(crate) mod optional;
 pub(crate) mod passwords;
 mod rewrite;
+mod secrets;
 mod setup;
 mod substitute;
 pub mod table;
@@ -48,9 +49,10 @@ pub(crate) mod value;
 
 pub(crate) use command_line::parse_and_check;
 pub use command_line::{Startup, parse_command_line};
-pub(crate) use encoding::{plain, to_bytes, to_path};
+pub(crate) use encoding::{odd_space, plain, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
+use crate::error::Place;
 use crate::os;
 use crate::text::glob::Glob;
 use table::{COUNT, Id, Kind, Mutability, TABLE};
@@ -103,6 +105,10 @@ pub struct Config {
     named: [bool; COUNT],
     /// Which of them were set after `file` was read, as by the command line.
     named_later: [bool; COUNT],
+    /// The values that directives have got from a file of their own or the environment.
+    from_outside: Vec<(Id, Arc<str>)>,
+    /// Where the last `join` stood.
+    last_join: Option<Place>,
     /// What was given without effect, besides directives that have none.
     ignored: Vec<String>,
     /// What suggests that one of its files is incomplete.
@@ -183,6 +189,8 @@ impl Default for Config {
             renamed: Vec::new(),
             named: [false; COUNT],
             named_later: [false; COUNT],
+            from_outside: Vec::new(),
+            last_join: None,
             ignored: Vec::new(),
             damage: Default::default(),
             distrusts_loopback: false,
@@ -286,6 +294,7 @@ impl Config {
     /// The number of worker threads: the configured one, or one per core.
     pub fn workers(&self) -> usize {
         match self.size(id::WORKERS) {
+            0 if self.flag(id::GATEWAY) && !self.is_named(id::WORKERS) => 1,
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             workers => workers,
         }
@@ -330,6 +339,7 @@ impl Config {
     pub fn cluster_port(&self) -> Option<u16> {
         let serving = if self.int(id::PORT) != 0 { self.int(id::PORT) } else { self.int(id::TLS_PORT) };
         match self.int(id::CLUSTER_PORT) {
+            _ if self.flag(id::GATEWAY) => None,
             0 if serving == 0 || self.stays_alone => None,
             0 => u16::try_from(serving + 10_000).ok(),
             port => u16::try_from(port).ok(),

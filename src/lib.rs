@@ -81,6 +81,8 @@ pub mod text;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 mod tls;
 #[doc(hidden)]
+pub mod tools;
+#[doc(hidden)]
 pub mod transaction;
 mod transport;
 mod upgrade;

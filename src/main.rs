@@ -6,7 +6,10 @@ use shoal::node::must_be_reached;
 use shoal::node::service::{self, PidFile};
 use shoal::{Node, Signals, memory, process};
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
+
+const SUBCOMMANDS: [&str; 6] = ["compare", "health", "init", "local", "restore", "status"];
 
 #[global_allocator]
 static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::Mimalloc);
@@ -16,7 +19,8 @@ fn main() -> ExitCode {
         process::version::set_commit(commit);
     }
     // SAFETY: no thread has been started, and nothing else reads the arguments.
-    let args = unsafe { process::title::take_arguments() };
+    let mut args = unsafe { process::title::take_arguments() };
+    spell_out(&mut args);
     let of_subcommand = |name| {
         process::title::show_subcommand(name);
         args.iter().skip(1).cloned()
@@ -25,6 +29,8 @@ fn main() -> ExitCode {
         Some(name @ "compare") => return shoal::import::compare::run(of_subcommand(name)),
         Some(name @ "restore") => return shoal::import::restore::run(of_subcommand(name)),
         Some(name @ "health") => return shoal::node::health::check(of_subcommand(name)),
+        Some(name @ "init") => return shoal::tools::init::run(of_subcommand(name)),
+        Some(name @ "status") => return shoal::tools::status::run(of_subcommand(name)),
         Some(name @ "local") => {
             take_the_heap();
             return shoal::local::run(of_subcommand(name));
@@ -41,6 +47,21 @@ fn main() -> ExitCode {
             }
             eprintln!("shoal: {text}");
             ExitCode::FAILURE
+        }
+    }
+}
+
+/// Turns `help`, `help SUBCOMMAND` and `version` into the options that they stand for, unless a file has that name.
+fn spell_out(args: &mut [OsString]) {
+    let is = |word: &str| args.first().is_some_and(|first| first == word && !Path::new(first).is_file());
+    if is("version") {
+        args[0] = "--version".into();
+    } else if is("help") {
+        args[0] = "--help".into();
+        if let [help, subcommand] = args
+            && SUBCOMMANDS.iter().any(|name| subcommand == name)
+        {
+            std::mem::swap(help, subcommand);
         }
     }
 }

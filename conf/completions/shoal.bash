@@ -19,8 +19,10 @@ _shoal() {
 
 _shoal_words() {
     # generated: variables
-    subcommands=(local compare restore health)
+    subcommands=(init status local compare restore health)
     case $first in
+        init) flags=(--for --memory --dir --help) ;;
+        status) flags=(--pass --user --tls --cacert --cert --key --timeout --help) ;;
         local) flags=(--shared --nodes) ;;
         compare) flags=(--expiry-tolerance --max-lines --timeout --cacert --cert --key --help) ;;
         restore) flags=(--keep-existing --skip-unknown-types --partial --timeout --cacert --cert --key --help) ;;
@@ -201,6 +203,7 @@ _shoal_words() {
             --cluster-forget-timeout
             --copies
             --witness
+            --gateway
             --redirect
             --unknown-outcome
             --sentinel-master-names
@@ -244,7 +247,7 @@ _shoal_words() {
         ) ;;
     esac
     case $first:$previous in
-        local:* | compare:* | restore:* | health:*) ;;
+        init:* | status:* | local:* | compare:* | restore:* | health:*) ;;
         *:--tls-auth-clients-user) values=(CN URI off) ;;
         *:--acl-pubsub-default) values=(allchannels resetchannels) ;;
         *:--repl-modules) values=(auto yes no) ;;
@@ -309,6 +312,7 @@ _shoal_words() {
         *:--aof-load-truncated | \
         *:--cluster-report-stalls | \
         *:--witness | \
+        *:--gateway | \
         *:--cluster-detect-clients | \
         *:--region-auto | \
         *:--replica-serve-stale-data | \

@@ -1,6 +1,20 @@
 # Completes the arguments of shoal in fish.
 
 # generated: fish
+complete -c shoal -n 'test (count (commandline -opc)) = 1' -a init -d "write the files of a new cluster and its gateways"
+complete -c shoal -n '__fish_seen_subcommand_from init' -l for
+complete -c shoal -n '__fish_seen_subcommand_from init' -l memory
+complete -c shoal -n '__fish_seen_subcommand_from init' -l dir
+complete -c shoal -n '__fish_seen_subcommand_from init' -l help
+complete -c shoal -n 'test (count (commandline -opc)) = 1' -a status -d "say whether a cluster is healthy, and what to do if not"
+complete -c shoal -n '__fish_seen_subcommand_from status' -l pass
+complete -c shoal -n '__fish_seen_subcommand_from status' -l user
+complete -c shoal -n '__fish_seen_subcommand_from status' -l tls
+complete -c shoal -n '__fish_seen_subcommand_from status' -l cacert
+complete -c shoal -n '__fish_seen_subcommand_from status' -l cert
+complete -c shoal -n '__fish_seen_subcommand_from status' -l key
+complete -c shoal -n '__fish_seen_subcommand_from status' -l timeout
+complete -c shoal -n '__fish_seen_subcommand_from status' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a local -d "run a server as the child of a program or test"
 complete -c shoal -n '__fish_seen_subcommand_from local' -l shared
 complete -c shoal -n '__fish_seen_subcommand_from local' -l nodes
@@ -24,7 +38,7 @@ complete -c shoal -n '__fish_seen_subcommand_from restore' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a health -d "ask a node whether it serves, or may stop"
 complete -c shoal -n '__fish_seen_subcommand_from health' -l safe
 complete -c shoal -n '__fish_seen_subcommand_from health' -l wait
-set -l node 'not __fish_seen_subcommand_from local compare restore health'
+set -l node 'not __fish_seen_subcommand_from init status local compare restore health'
 complete -c shoal -n $node -l check-config
 complete -c shoal -n $node -l version
 complete -c shoal -n $node -l help
@@ -202,6 +216,7 @@ complete -c shoal -n $node -l cluster-report-stalls -x -a 'yes no'
 complete -c shoal -n $node -l cluster-forget-timeout -r
 complete -c shoal -n $node -l copies -r
 complete -c shoal -n $node -l witness -x -a 'yes no'
+complete -c shoal -n $node -l gateway -x -a 'yes no'
 complete -c shoal -n $node -l redirect -x -a 'forward moved'
 complete -c shoal -n $node -l unknown-outcome -x -a 'error close'
 complete -c shoal -n $node -l sentinel-master-names -r

@@ -16,6 +16,7 @@ use crate::cluster::probation::{self, Cause};
 use crate::command::cluster::health::Health;
 use crate::engine::table;
 use crate::ordered::{CollectTree, VecMap};
+use crate::state::cluster::gateways::Profile;
 use crate::state::cluster::syncs::{self, Syncs};
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::partition::SLOTS_PER_PARTITION;
@@ -266,6 +267,8 @@ impl Scrape {
             (names::VOTERS, health.voters.nodes.len()),
             (names::VOTERS_UP, health.voters.nodes.iter().filter(|node| health.is_up(**node)).count()),
             (names::LEADER, usize::from(health.leader == Some(me))),
+            (names::GATEWAYS, cluster.gateway_count()),
+            (names::IS_GATEWAY, usize::from(cluster.is_gateway())),
             (names::COPIES, map.copies),
             (names::PARTITIONS_SERVED, count(&|a| health.server(a) == Some(me))),
             (names::PARTITIONS_COPIED, count(&|a| a.replicas().contains(&me))),
@@ -279,6 +282,7 @@ impl Scrape {
             self.add(metric, &[], value as f64);
         }
         self.add_probations(map);
+        self.add_gateways(&cluster.gateways.profiles(cluster.now_ns()));
         self.add_syncs(&cluster.syncs.lock());
         self.add(names::OVERLOAD_WAITS, &[], cluster.busy.delayed.load(Relaxed) as f64);
         self.add(names::ABANDONED, &[], cluster.busy.abandoned.load(Relaxed) as f64);
@@ -292,6 +296,14 @@ impl Scrape {
         lags.iter().for_each(|(replica, lag)| {
             self.add(names::REPLICATION_LAG, &[("replica", replica)], *lag as f64)
         });
+    }
+
+    fn add_gateways(&mut self, all: &[Profile]) {
+        // Gateways may share an address, and a series must not come twice.
+        for alike in all.chunk_by(|one, next| one.address == next.address) {
+            let clients: usize = alike.iter().map(|gateway| gateway.clients).sum();
+            self.add(names::GATEWAY_CLIENTS, &[("gateway", &alike[0].address)], clients as f64);
+        }
     }
 
     fn add_syncs(&mut self, figures: &Syncs) {

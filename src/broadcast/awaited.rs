@@ -2,6 +2,7 @@
 //! others (`state/cluster/awaited.rs`).
 
 use super::Announcer;
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory;
 use crate::process::until_due;
@@ -15,11 +16,14 @@ use tokio::time::timeout;
 /// How often changes are told, and how often the same is told again, for members that are new or have missed it.
 const INTERVAL: Duration = Duration::from_millis(200);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// A gateway that awaits nothing stops repeating itself after this time, as there may be hundreds.
+const IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// Tells the members, as long as this node runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (mut announcer, cluster) = (Announcer::default(), &worker.state.cluster);
     let (mut told, mut told_at, mut seen) = (Default::default(), Instant::now(), 0);
+    let mut changed_at = Instant::now();
     loop {
         let _ = timeout(until_due(INTERVAL), cluster.awaited.urgent.wait_for(|now| now != seen)).await;
         seen = cluster.awaited.urgent.get();
@@ -27,7 +31,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             continue;
         }
         let own = cluster.awaited.own();
-        if own != told || told_at.elapsed() >= REPEAT_INTERVAL {
+        if own != told {
+            changed_at = Instant::now();
+        }
+        let is_idle =
+            || cluster.is_gateway() && changed_at.elapsed() > IDLE_TIME && !cluster.awaited.has_open();
+        if own != told || (told_at.elapsed() >= REPEAT_INTERVAL && !is_idle()) {
             announcer.tell(&worker, kind::AWAITED, &own);
             cluster.awaited.learn(cluster.me(), own.clone());
             (told, told_at) = (own, Instant::now());
@@ -38,7 +47,11 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 /// Takes in what `node` has sent.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
     if let Ok(windows) = postcard::from_bytes(payload) {
-        state.cluster.awaited.learn(node, windows);
+        if is_gateway(node) {
+            state.cluster.awaited.learn_of_gateway(windows, state.cluster.now_ns());
+        } else {
+            state.cluster.awaited.learn(node, windows);
+        }
         if memory::is_beyond_budget(0) {
             drop_long_records(state);
         }

@@ -3,8 +3,11 @@
 //! No lease and no majority is needed. A list leaves out the nodes that do not answer: job queues must find the remaining
 //! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless it has
 //! been replaced, or is down and refuses connections.
+//!
+//! All gateways count as one node. A member asks them over their own links, also on behalf of a gateway.
 
 use super::survey::{self, ANSWER_TIMEOUT, Silence};
+use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::other_clients::{Leaving, Question, Total};
 use crate::engine::error::{self, CmdError};
@@ -12,9 +15,11 @@ use crate::memory;
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::first_id;
+use crate::state::cluster::gateways::Question as ToGateway;
 use crate::transport::data::{self, NoLink, kind};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
+use futures_util::future::join_all;
 use redis_protocol::resp2::types::OwnedFrame;
 use shoal_protocol::resp::Output;
 use std::rc::Rc;
@@ -25,6 +30,8 @@ use tokio::time::{sleep, timeout};
 /// node is silent. It must be less than [`ANSWER_TIMEOUT`].
 const LEAVING_TIMEOUT: Duration = Duration::from_millis(500);
 const LEAVING_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a list waits for a gateway, and how long KILL and UNBLOCK do. These grow with the length of leases.
+const GATEWAY_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Delay before a node is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -82,6 +89,57 @@ pub(crate) async fn ask_all(worker: &Rc<Worker>, question: &Question) -> Vec<(No
 /// Asks one node, unless it counts as down and the request only lists. A request that `changes` something goes to such a
 /// node too: it may only be cut off from the leader, or have just started, and keep its clients.
 async fn ask(worker: &Rc<Worker>, node: NodeId, payload: &[u8], changes: bool) -> Result<Share, Silence> {
+    if node == gateways::ALL {
+        return ask_for_gateways(worker, payload, changes).await;
+    }
+    ask_member(worker, node, payload, changes).await
+}
+
+/// The share of all gateways but this node.
+async fn ask_for_gateways(worker: &Rc<Worker>, payload: &[u8], changes: bool) -> Result<Share, Silence> {
+    let state = &worker.state;
+    if !state.cluster.is_gateway() {
+        return Ok(Share::decode(&ask_gateways(state, payload, changes, 0).await).0);
+    }
+    let member = state.cluster.any_member().ok_or_else(|| Silence::without_link(state, gateways::ALL))?;
+    ask_member(worker, member, &survey::for_gateways(payload, changes), changes).await
+}
+
+/// Asks this member's gateways but the `asker`, and returns the sum of their shares in RESP.
+pub(super) async fn ask_gateways(state: &State, question: &[u8], changes: bool, asker: NodeId) -> Vec<u8> {
+    let (cluster, question) = (&state.cluster, ToGateway::Survey(question.to_vec()));
+    let limit = cluster.stretched(if changes { GATEWAY_TIMEOUTS.1 } else { GATEWAY_TIMEOUTS.0 });
+    let mut all = cluster.gateways.present(cluster.now_ns());
+    all.retain(|(node, _)| *node != asker);
+    all.cold_sort_by_key(|(node, _)| first_id(*node));
+    let answers =
+        join_all(all.iter().map(|(node, _)| timeout(limit, cluster.gateways.ask(*node, &question)))).await;
+    let (mut lines, mut count, mut failure) = (Vec::new(), 0, None);
+    for ((_, profile), answer) in all.iter().zip(answers) {
+        // A gateway whose link ends has lost its clients.
+        match answer.map(|answer| answer.map_or(Share::Ended, |answer| Share::decode(&answer).0)) {
+            Ok(Share::Lines(more)) => lines.extend(more),
+            Ok(Share::Count(more)) => count += more,
+            Ok(Share::Error(text) | Share::Silent(text)) => failure = Some(text),
+            Err(_) if changes => failure = Some(Silence::after(limit).error(&profile.address)),
+            Ok(Share::Ended) | Err(_) => {}
+        }
+    }
+    let mut out = Output::default();
+    match failure {
+        Some(text) => out.error(text),
+        None if changes => out.int(count),
+        None => out.bulk(&lines),
+    }
+    out.take_bytes()
+}
+
+async fn ask_member(
+    worker: &Rc<Worker>,
+    node: NodeId,
+    payload: &[u8],
+    changes: bool,
+) -> Result<Share, Silence> {
     let limit = worker.state.cluster.stretched(ANSWER_TIMEOUT);
     tokio::select! {
         biased;

@@ -31,7 +31,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if has_risen || worker.index == 0 {
             worker.state.choose_hosts();
             let demand = gathering.demand.lock().own();
-            if demand > 1 {
+            if demand > 1 && !cluster.is_gateway() {
                 tell_all(&worker, kind::DEMAND, &(demand as u16).to_le_bytes());
             }
         }

@@ -37,11 +37,11 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             let map = state.cluster.map();
             state.cluster.syncs.lock().note_absences(&map, state.cluster.now_ns());
             let progress = state.cluster.syncs.lock().progress();
-            announcer.tell(
-                &worker,
-                kind::LOAD,
-                &(Load::of(state), storage, &activity, room, &activity.error_codes, progress),
-            );
+            let report = (Load::of(state), storage, &activity, room, &activity.error_codes, progress);
+            announcer.tell(&worker, kind::LOAD, &report);
+            if let Ok(encoded) = postcard::to_stdvec(&report) {
+                state.cluster.loads.note_encoded(state.cluster.me(), &encoded, state.cluster.now_ns());
+            }
         }
     }
 }
@@ -66,5 +66,6 @@ pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
         let progress = postcard::from_bytes(rest).ok();
         let report = Report { load, storage, activity, room, progress };
         state.cluster.loads.learn(node, report, state.cluster.now_ns());
+        state.cluster.loads.note_encoded(node, payload, state.cluster.now_ns());
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;
 pub(crate) mod survey;
+pub(crate) mod uplink;
 pub(crate) mod users;
 
 use crate::cluster::metadata::NodeId;

@@ -12,7 +12,8 @@ use crate::config::id;
 use crate::engine::client::{Client, Login};
 use crate::state::State;
 use crate::state::cluster::SettingsProposal;
-use crate::transport::data::{NOT_UNDERSTOOD, kind, link, serves_no_more};
+use crate::state::cluster::gateways::Applied;
+use crate::transport::data::{NOT_UNDERSTOOD, is_down, kind, link};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::collections::VecDeque;
@@ -144,27 +145,43 @@ pub(crate) async fn agreed(worker: &Rc<Worker>, asked: Vec<Arc<SettingsProposal>
     true
 }
 
-/// Waits until the serving nodes have applied the settings of the map's `version`, or have had the time.
+/// Waits until the running nodes have applied the settings of the map's `version`, or have had the time.
 pub(crate) async fn applied(worker: &Rc<Worker>, version: u64) {
     let _ = timeout(AGREEMENT_TIMEOUT, await_applied(worker, version)).await;
 }
 
-/// Waits until every serving node has applied the settings of the map's `version`.
+/// Waits until every member that is up has applied the settings of the map's `version`, and so have its gateways.
 async fn await_applied(worker: &Rc<Worker>, version: u64) {
     let cluster = &worker.state.cluster;
     let mut replies = Vec::new();
-    for node in cluster.serving_nodes().into_iter().filter(|node| *node != cluster.me()) {
+    let map = cluster.map();
+    for node in map.members.keys().copied().filter(|node| map.is_up(*node) && *node != cluster.me()) {
         let sender = link(worker, node).await;
         let asked = sender.and_then(|sender| sender.try_request(kind::SETTLED, &version.to_le_bytes()).ok());
         replies.extend(asked.map(|reply| (node, reply)));
     }
-    cluster.settled(version).await;
+    applied_here(&worker.state, version).await;
     for (node, reply) in replies {
         tokio::select! {
             // If the link ends, the node is gone.
             _ = reply => {}
-            () = serves_no_more(worker, node) => {}
+            () = is_down(worker, node) => {}
         }
+    }
+}
+
+/// Waits until this node and its gateways have applied the settings of the map's `version`.
+async fn applied_here(state: &State, version: u64) {
+    state.cluster.settled(version).await;
+    await_gateways(state, |applied| applied.settings >= version).await;
+}
+
+/// Waits until each gateway that has a lease of this member now `is_done`, or that lease has ended. Later leases come with the present map.
+pub(super) async fn await_gateways(state: &State, is_done: impl Fn(Applied) -> bool) {
+    let (cluster, gateways) = (&state.cluster, &state.cluster.gateways);
+    for (node, until_ns) in gateways.leases(cluster.now_ns()) {
+        let left = Duration::from_nanos(until_ns.saturating_sub(cluster.now_ns()));
+        let _ = timeout(left, gateways.progress.wait_for(|_| is_done(gateways.applied_by(node)))).await;
     }
 }
 
@@ -177,9 +194,9 @@ pub(crate) fn tell_settled(worker: &Rc<Worker>, sender: &Sender, frame: &Frame) 
     let (worker, sender, id) = (Rc::clone(worker), sender.clone(), frame.id);
     spawn_local(async move {
         if is_for_users {
-            worker.state.cluster.users.applied(version).await;
+            users::applied_here(&worker.state, version).await;
         } else {
-            worker.state.cluster.settled(version).await;
+            applied_here(&worker.state, version).await;
         }
         sender.reply(id, &[]);
     });

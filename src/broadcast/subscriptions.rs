@@ -1,17 +1,16 @@
 //! Carries subscriptions, messages and invalidations between nodes: sends what their outboxes hold (`state/pubsub/outbox.rs`).
 //!
 //! A node opens a link for this to each member that is up, and sends on that. A member that is down, as while it loads its files,
-//! is reached by the link that it has opened itself. Each batch of items is a request, whose answer acknowledges it.
+//! is reached by the link that it has opened itself. So is a gateway. Each batch of items is a request, whose answer acknowledges it.
 
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{CallError, Frame, Reply, Sender};
-use crate::cluster::metadata::NodeId;
-use crate::ordered::VecMap;
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::pubsub::neighbour::{Neighbour, Opener};
 use crate::state::pubsub::outbox::Outbox;
 use crate::state::pubsub::upkeep::Upkeep;
-use crate::transport::data::{NOT_UNDERSTOOD, connect, kind};
+use crate::transport::data::{NOT_UNDERSTOOD, connect, connect_listed, kind};
 use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -21,14 +20,15 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Delay before a new attempt to reach a node.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How often silent nodes and overdue notices are looked for.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often silent nodes and overdue notices are looked for. Replies wait for a silent gateway, so it is twice as often beside those.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// No further batch is sent while so many bytes are unacknowledged.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -36,26 +36,30 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// Keeps in touch with all members, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (state, mut upkeep) = (&worker.state, Upkeep::default());
-    let mut tasks: VecMap<NodeId, [JoinHandle<()>; 2]> = VecMap::new();
+    let mut served: Vec<(Arc<Neighbour>, [JoinHandle<()>; 2])> = Vec::new();
     spawn_local(deliver_own(Arc::clone(state)));
+    spawn_local(super::uplink::run(Rc::clone(&worker)));
     loop {
-        let map = state.cluster.map();
-        for node in upkeep.look(state, &map) {
-            tasks.entry(node.outbox.node).or_insert_with(|| {
-                [spawn_local(keep_link(Rc::clone(&worker), Arc::clone(&node))), spawn_local(send(node))]
-            });
+        let (map, wishes) = (state.cluster.map(), state.audience.wishes.get());
+        let neighbours = upkeep.look(state, &map);
+        // Both lists have the order in which the neighbours were added.
+        let mut unserved = neighbours.iter().peekable();
+        for (_, tasks) in
+            served.extract_if(.., |(node, _)| unserved.next_if(|next| Arc::ptr_eq(next, node)).is_none())
+        {
+            tasks.iter().for_each(JoinHandle::abort);
         }
-        tasks.retain(|node, tasks| {
-            let is_member = map.members.contains_key(node);
-            if !is_member {
-                tasks.iter().for_each(JoinHandle::abort);
-            }
-            is_member
-        });
-        if state.cluster.is_on() {
-            let _ = timeout(until_due(UPKEEP_INTERVAL), state.cluster.newer(map.version)).await;
-        } else {
-            state.cluster.newer(map.version).await;
+        for node in unserved {
+            let linking = spawn_local(keep_link(Rc::clone(&worker), Arc::clone(node)));
+            served.push((Arc::clone(node), [linking, spawn_local(send(Arc::clone(node)))]));
+        }
+        let has_gateways = neighbours.iter().any(|node| is_gateway(node.outbox.node));
+        let interval = if has_gateways { UPKEEP_INTERVAL / 2 } else { UPKEEP_INTERVAL };
+        tokio::select! {
+            biased;
+            () = state.cluster.newer(map.version) => {}
+            () = state.audience.wishes.wait_for(|now| now != wishes) => {}
+            () = sleep(until_due(interval)), if state.cluster.is_on() => {}
         }
     }
 }
@@ -74,15 +78,23 @@ async fn deliver_own(state: Arc<State>) {
 /// Keeps a link open to `node` while that is up.
 async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
     let (state, id) = (&worker.state, node.outbox.node);
-    loop {
+    // This task ends with the listing.
+    let token = state.audience.token.load(Ordering::Acquire);
+    while !is_gateway(id) {
         let map = state.cluster.map();
         if !map.is_up(id) {
             state.cluster.newer(map.version).await;
             continue;
         }
-        if let Some(link) = connect(&worker, id).await
+        let link =
+            if token == 0 { connect(&worker, id).await } else { connect_listed(state, id, token).await };
+        if let Some(link) = link
             && node.attach(state, &link.sender(), Opener::This)
         {
+            if token != 0 {
+                // The member has no other link to a gateway, and learns of this one by its first frame.
+                node.probe(state);
+            }
             let end = link.run(|sender, frame| take(state, sender, &frame, Opener::This)).await;
             tracing::debug!("nothing is heard of node {id:016x} any more: {end}");
             // Its invalidations may be long in coming.
@@ -106,7 +118,7 @@ async fn send(node: Arc<Neighbour>) {
             biased;
             _ = sender.ended() => {}
             () = relinked => {}
-            Err(error) = send_on(&node.outbox, &sender) => {
+            Err(error) = send_on(&node.outbox, &sender, kind::NOTICES) => {
                 sender.close();
                 if matches!(error, CallError::Refused(_) | CallError::TooLarge(_)) {
                     tracing::warn!("messages for node {:016x} are dropped: {error}", node.outbox.node);
@@ -117,8 +129,8 @@ async fn send(node: Arc<Neighbour>) {
     }
 }
 
-/// Sends the items of `outbox` until that fails.
-async fn send_on(outbox: &Outbox, sender: &Sender) -> Result<Infallible, CallError> {
+/// Sends the items of `outbox` in frames of this `kind`, until that fails.
+pub(super) async fn send_on(outbox: &Outbox, sender: &Sender, kind: u8) -> Result<Infallible, CallError> {
     // The answer to each batch, its last number and its size.
     let mut sent: VecDeque<(Reply, u64, usize)> = VecDeque::new();
     let mut sent_bytes = 0;
@@ -138,7 +150,7 @@ async fn send_on(outbox: &Outbox, sender: &Sender) -> Result<Infallible, CallErr
             let items = Vec::from_iter(batch.items.iter().map(|(number, parcel)| (*number, &parcel.item)));
             let payload = crate::memory::aside(|| upgrade::encode_items(&items));
             let bytes = payload.len();
-            sent.push_back((sender.force_request(kind::NOTICES, payload.into(), false)?, batch.last, bytes));
+            sent.push_back((sender.force_request(kind, payload.into(), false)?, batch.last, bytes));
             sent_bytes += bytes;
         }
     })

@@ -38,6 +38,22 @@ enum Question {
     Command { args: Vec<Vec<u8>>, db: usize, is_resp3: bool, user: Option<Vec<u8>> },
     /// Answered by an [`Answer`].
     HotKeys(Order),
+    /// From a gateway: ask all other gateways this encoded question, and answer with their shares (`clients.rs`).
+    Gateways { question: Vec<u8>, changes: bool },
+}
+
+/// A member's question to this gateway, on its way from the membership thread to a worker.
+pub(crate) struct Asked {
+    pub(crate) question: Vec<u8>,
+    pub(crate) done: tokio::sync::oneshot::Sender<Vec<u8>>,
+}
+
+impl Asked {
+    pub(crate) async fn answer(self, worker: Rc<Worker>) {
+        if let Ok(question) = postcard::from_bytes(&self.question) {
+            let _ = self.done.send(answer_here(&worker, &question, 0).await);
+        }
+    }
 }
 
 /// Why a node has given no answer.
@@ -90,6 +106,11 @@ pub(super) fn name_of(state: &State, node: NodeId) -> String {
 pub(super) fn command_for_peer(args: &[Vec<u8>]) -> Vec<u8> {
     let question = Question::Command { args: args.to_vec(), db: 0, is_resp3: false, user: None };
     postcard::to_stdvec(&question).unwrap_or_default()
+}
+
+/// The frame that has a member pass this `question` on to the other gateways.
+pub(super) fn for_gateways(question: &[u8], changes: bool) -> Vec<u8> {
+    postcard::to_stdvec(&Question::Gateways { question: question.to_vec(), changes }).unwrap_or_default()
 }
 
 /// Answers `waiter` once all nodes have been asked. `own` is this node's address.
@@ -146,7 +167,11 @@ type Answers = Vec<(String, Result<Vec<u8>, Silence>)>;
 async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers {
     let (state, question) = (&worker.state, Rc::new(question));
     let (limit, mut asked) = (state.cluster.stretched(ANSWER_TIMEOUT), Vec::new());
-    for (node, address) in others(state).into_iter().chain([(state.cluster.me(), own.to_string())]) {
+    // A gateway is no member, but only it can tell which keys are hot among its clients.
+    let is_asked = !state.cluster.is_gateway() || matches!(*question, Question::HotKeys(_));
+    for (node, address) in
+        others(state).into_iter().chain(is_asked.then(|| (state.cluster.me(), own.to_string())))
+    {
         let (worker, question) = (Rc::clone(worker), Rc::clone(&question));
         asked
             .push((address, spawn_local(async move { timeout(limit, ask(&worker, node, &question)).await })));
@@ -162,7 +187,7 @@ async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers 
 
 async fn ask(worker: &Rc<Worker>, node: NodeId, question: &Question) -> Result<Vec<u8>, Silence> {
     if node == worker.state.cluster.me() {
-        return Ok(answer_here(worker, question).await);
+        return Ok(answer_here(worker, question, node).await);
     }
     let is_up = worker.state.cluster.map().is_up(node);
     let sender = if is_up { link(worker, node).await } else { None };
@@ -176,17 +201,25 @@ pub(crate) async fn asked(worker: Rc<Worker>, sender: Sender, frame: Frame) {
     let Ok(question) = postcard::from_bytes(&frame.payload) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
-    match timeout(worker.state.cluster.stretched(ANSWER_TIMEOUT), answer_here(&worker, &question)).await {
+    match timeout(
+        worker.state.cluster.stretched(ANSWER_TIMEOUT),
+        answer_here(&worker, &question, sender.peer().node),
+    )
+    .await
+    {
         Ok(answer) => sender.reply(frame.id, &answer),
         Err(_) => sender.refuse(frame.id, "its partitions are in use"),
     }
 }
 
-async fn answer_here(worker: &Worker, question: &Question) -> Vec<u8> {
+async fn answer_here(worker: &Worker, question: &Question, asker: NodeId) -> Vec<u8> {
     let state = &worker.state;
     let (args, db, is_resp3, user) = match question {
         Question::HotKeys(order) => {
             return postcard::to_stdvec(&state.order_hot_keys(order)).unwrap_or_default();
+        }
+        Question::Gateways { question, changes } => {
+            return super::clients::ask_gateways(state, question, *changes, asker).await;
         }
         Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),
     };

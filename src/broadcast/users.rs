@@ -27,7 +27,7 @@ pub(crate) async fn run(state: Arc<State>) {
     }
 }
 
-/// Waits until no member with a lease lacks the users of the map's `version`; false if that takes too long.
+/// Waits until no node with a lease lacks the users of the map's `version`; false if that takes too long.
 pub(super) async fn applied(worker: &Rc<Worker>, version: u64) -> bool {
     let cluster = &worker.state.cluster;
     let all = async {
@@ -35,9 +35,16 @@ pub(super) async fn applied(worker: &Rc<Worker>, version: u64) -> bool {
         cluster.users.applied(version).await;
         let map = cluster.map();
         let others = map.members.keys().filter(|node| **node != cluster.me());
-        join_all(others.map(|node| applied_at(worker, *node, version))).await;
+        let elsewhere = join_all(others.map(|node| applied_at(worker, *node, version)));
+        tokio::join!(elsewhere, applied_here(&worker.state, version));
     };
     timeout(REQUEST_TIMEOUT + 2 * cluster.lease_time(), all).await.is_ok()
+}
+
+/// Waits until this node has the users of the map's `version`, and no gateway lacks them under a lease of this node.
+pub(super) async fn applied_here(state: &State, version: u64) {
+    state.cluster.users.applied(version).await;
+    super::settings::await_gateways(state, |applied| applied.users >= version).await;
 }
 
 async fn applied_at(worker: &Rc<Worker>, node: NodeId, version: u64) {

@@ -100,6 +100,7 @@ impl Near {
         let tracker =
             Tracker::of_program(state.clients.detached().id, Box::new(move |key| told.invalidate(key)));
         state.tracking.start(&tracker);
+        state.want_listing();
         Near { state: Arc::clone(state), shards, tracker }
     }
 

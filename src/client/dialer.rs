@@ -8,9 +8,8 @@
 use super::pipeline::Dialect;
 use super::role::{Role, RoleCheck};
 use super::{Client, ClientError, Endpoint, within};
+use crate::config::id;
 use crate::config::table::Id;
-use crate::config::{id, to_path};
-use crate::os;
 use crate::state::unix_ms;
 use crate::state::upstream::ServerStats;
 use crate::text::error_code::ErrorCode;
@@ -104,12 +103,7 @@ impl Dialer {
         role: Option<Role>,
         dialect: Dialect,
     ) -> Result<Client, ClientError> {
-        let mut client = if endpoint.address.is_socket() {
-            let socket = os::connect_unix_async(&to_path(&endpoint.address.host)).await;
-            Client::over(socket.map_err(ClientError::Connect)?, endpoint.timeout)
-        } else {
-            Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?
-        };
+        let mut client = Client::connect(&Endpoint { login: Vec::new(), ..endpoint.clone() }).await?;
         if matches!(dialect, Dialect::Text | Dialect::Binary) {
             client.log_in_to_memcached(&endpoint.login, dialect == Dialect::Binary).await?;
         } else if self.is_sentinel {

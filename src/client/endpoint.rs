@@ -24,7 +24,7 @@ impl Address {
         Some(Address { host: is_plain.then(|| host.into())?, port: port.parse().ok()? })
     }
 
-    /// Whether the host is the path of a Unix socket. Only upstream servers are reached by one.
+    /// Whether the host is the path of a Unix socket.
     pub(crate) fn is_socket(&self) -> bool {
         self.port == 0 && self.host.starts_with('/')
     }

@@ -19,7 +19,9 @@ pub(crate) mod topology;
 
 pub(crate) use endpoint::{Address, Endpoint, Url};
 
+use crate::config::to_path;
 use crate::memory::{self, Copies};
+use crate::os;
 use crate::tls::ServerName;
 use crate::transport::outgoing;
 use bytes::{Buf, BytesMut};
@@ -128,6 +130,9 @@ impl Client {
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Client, ClientError> {
         let Endpoint { address: Address { host, port }, source, login, tls, timeout } = endpoint;
         let connecting = async {
+            if endpoint.address.is_socket() {
+                return Ok(Client::over(os::connect_unix_async(&to_path(host)).await?, *timeout));
+            }
             let stream = outgoing::connect(source, (&**host, *port)).await?;
             stream.set_nodelay(true)?;
             let peer = stream.peer_addr().ok().map(|peer| Arc::new(peer.ip()));

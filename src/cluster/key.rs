@@ -39,6 +39,8 @@ pub(crate) enum Key<'a> {
     DelayedFlushes,
     /// The number of changes to search indexes and their aliases: `search.rs`.
     SearchRevision,
+    /// The gateways that have subscribers or caching clients: `gateways.rs`.
+    ListedGateways,
     /// The server that the cluster follows: `state/import.rs`.
     ImportSource,
     /// The node and the client that run the import.
@@ -120,6 +122,7 @@ impl<'a> Key<'a> {
             "exact maxmemory-policy" => Key::ExactPolicy,
             "delayed flushes" => Key::DelayedFlushes,
             "revision of search" => Key::SearchRevision,
+            "listed gateways" => Key::ListedGateways,
             "import-source" => Key::ImportSource,
             "import-claim" => Key::ImportClaim,
             "import-ending" => Key::ImportEnding,
@@ -183,6 +186,7 @@ impl fmt::Display for Key<'_> {
             Key::ExactPolicy => f.write_str("exact maxmemory-policy"),
             Key::DelayedFlushes => f.write_str("delayed flushes"),
             Key::SearchRevision => f.write_str("revision of search"),
+            Key::ListedGateways => f.write_str("listed gateways"),
             Key::ImportSource => f.write_str("import-source"),
             Key::ImportClaim => f.write_str("import-claim"),
             Key::ImportEnding => f.write_str("import-ending"),
@@ -339,7 +343,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 32] = [
+    const STORED: [(Key, &str); 33] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -351,6 +355,7 @@ mod tests {
         (Key::ExactPolicy, "exact maxmemory-policy"),
         (Key::DelayedFlushes, "delayed flushes"),
         (Key::SearchRevision, "revision of search"),
+        (Key::ListedGateways, "listed gateways"),
         (Key::ImportSource, "import-source"),
         (Key::ImportClaim, "import-claim"),
         (Key::ImportEnding, "import-ending"),

@@ -11,6 +11,7 @@ pub mod consensus;
 pub(crate) mod declared;
 pub(crate) mod disks;
 pub(crate) mod forgetting;
+pub(crate) mod gateways;
 pub mod hint_holders;
 pub(crate) mod homes;
 pub mod joining;

@@ -6,6 +6,7 @@
 //! Invariant: the record is written only together with the table of regions, which is refused unless it follows the present
 //! one. So a node that has been replaced can change neither of them, nor set the directive.
 
+use super::gateways::is_gateway;
 use super::key::Key;
 use super::metadata::{Metadata, NodeId, Settings};
 use super::regions::Regions;
@@ -66,7 +67,8 @@ pub(crate) struct Sighting {
 impl Sighting {
     /// Takes note of the `record` of an up-to-date `map`.
     pub(crate) fn note(&mut self, record: &Unfinished, map: &Metadata, now_ms: i64) {
-        if !record.has_lost_its_node(map) {
+        // Gateways are in no map, and no record of 0.2.0 names one.
+        if !record.has_lost_its_node(map) || is_gateway(record.node) {
             self.last = Some((record.task, now_ms));
         }
     }

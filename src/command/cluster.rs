@@ -10,6 +10,7 @@ pub(crate) mod catching_up;
 mod disks;
 pub(crate) mod each;
 pub(crate) mod files;
+mod gateways;
 pub(crate) mod health;
 pub(crate) mod import;
 mod load;
@@ -24,6 +25,7 @@ pub(super) mod shard;
 pub(super) mod slots;
 pub(crate) mod stackexchange;
 mod status;
+pub(crate) mod verdict;
 pub mod view;
 
 use super::server::container;
@@ -295,6 +297,13 @@ pub fn is_shown(state: &State) -> bool {
 /// The mode reported by INFO and HELLO.
 pub fn mode(state: &State) -> &'static str {
     state.config.choice(id::CLUSTER_VIEW)
+}
+
+/// Refuses a command at a gateway that concerns a node's own membership or files.
+pub(crate) fn must_be_member(state: &State) -> Result<(), CmdError> {
+    const IS_GATEWAY: CmdError =
+        CmdError::new("ERR this is a gateway: send the command to a node of the cluster");
+    if state.cluster.is_gateway() { Err(IS_GATEWAY) } else { Ok(()) }
 }
 
 /// Notes that a client asks for the slots. Fails for one that would take the node for part of a cluster, although INFO says otherwise.

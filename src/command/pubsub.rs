@@ -1,5 +1,6 @@
 //! Publish/subscribe: channels, patterns and shard channels.
 
+use crate::engine::admit::cut_off;
 use crate::engine::client::Client;
 use crate::engine::error::{self, CmdError};
 use crate::engine::place::redirect::is_redirected;
@@ -14,7 +15,8 @@ use crate::engine::table::spec::{self, KeySpec};
 use crate::memory::{Account, For};
 use crate::state::State;
 use crate::state::pubsub::Kind;
-use crate::state::pubsub::census::Census;
+use crate::state::pubsub::census::{Census, Query};
+use serde_bytes::ByteBuf;
 use shoal_protocol::resp::{Args, Output};
 
 const SUBSCRIBE: Flags = flags([flag::PUBSUB, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
@@ -195,43 +197,56 @@ fn spublish(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn send(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
     let (channel, text) = (&args[1], &args[2]);
     let message = || pubsub::Message::published(kind, channel, text);
-    let receivers = if !cx.state.cluster.is_on() && !cx.keys.is_tentative() {
-        cx.state.pubsub.publish(kind, channel, text)
-    } else if is_nested(cx.client) {
-        // The messages of a script pile up until it has ended, and are copied on their way.
-        if crate::memory::is_short() && text.len() > crate::memory::room(For::Work) / 1024 {
-            return Err(error::PROCESS_IS_FULL);
+    let is_alone = !cx.state.cluster.is_on() && !cx.keys.is_tentative();
+    if is_alone || (cx.client.is_peer() && !is_nested(cx.client)) {
+        if !is_alone {
+            tell_nodes_without_keys(cx, message);
         }
+        cx.out.int(cx.state.pubsub.publish(kind, channel, text) as i64);
+        return Ok(());
+    }
+    // The messages of a script pile up until it has ended, and are copied on their way.
+    if is_nested(cx.client) && crate::memory::is_short() && text.len() > crate::memory::room(For::Work) / 1024
+    {
+        return Err(error::PROCESS_IS_FULL);
+    }
+    if cx.state.uses_uplink() {
+        reply(cx, Query::Receivers(kind, ByteBuf::from(channel)))?;
+    } else {
+        cx.out.int(Census::of_cluster(cx.state).receivers(kind, channel) as i64);
+    }
+    if is_nested(cx.client) {
         cx.keys.defer(message());
         cx.client.unconfirmed.published = cx.client.unconfirmed.published.wrapping_add(1);
-        Census::of_cluster(cx.state).receivers(kind, channel)
-    } else if cx.client.is_peer() {
-        tell_nodes_without_keys(cx, message);
-        cx.state.pubsub.publish(kind, channel, text)
     } else {
-        let receivers = Census::of_cluster(cx.state).receivers(kind, channel);
         messages::publish(cx.state, cx.client, vec![message()]);
-        receivers
-    };
-    cx.out.int(receivers as i64);
+    }
     Ok(())
 }
 
-/// Passes a PUBLISH that goes to all serving nodes on to witnesses, and to members that are loading. The client's node does this if
+/// Passes a PUBLISH that goes to all serving nodes on to witnesses, gateways, and members that are loading. The client's node does this if
 /// it serves, and otherwise the first that does.
 fn tell_nodes_without_keys(cx: &Cx, message: impl FnOnce() -> pubsub::Message) {
     let (map, me, origin) = (cx.state.cluster.local_map(), cx.state.cluster.me(), cx.client.author.node);
-    let stands_in = || !map.serves(origin) && map.serving_nodes().next() == Some(me);
-    if map.serving_nodes().count() < map.members.len() && (origin == 0 || stands_in()) {
+    if origin == 0 || (!map.serves(origin) && map.serving_nodes().next() == Some(me)) {
         cx.state.send_to(|node| !map.serves(node), message());
     }
 }
 
-/// The subscribers that PUBSUB tells of: those of this node if all nodes are being asked, and otherwise all.
-fn census<'s>(cx: &Cx<'s, '_>) -> Census<'s> {
+/// Replies to a `query` about the subscribers of this node if all nodes are being asked, and otherwise about all.
+fn reply(cx: &mut Cx, query: Query) -> Result<(), CmdError> {
     let asks_all =
         cx.client.is_peer() || cx.client.request.is_for_share || is_redirected(cx.state, cx.client);
-    if asks_all && !is_nested(cx.client) { Census::of_node(cx.state) } else { Census::of_cluster(cx.state) }
+    if asks_all && !is_nested(cx.client) && !matches!(query, Query::Receivers(..)) {
+        Census::of_node(cx.state).answer(&query, cx.out);
+    } else if !cx.state.uses_uplink() {
+        Census::of_cluster(cx.state).answer(&query, cx.out);
+    } else if cx.state.is_cut_off() {
+        return Err(cut_off::ERROR);
+    } else {
+        cx.client.conditions.messages.get_or_insert_default().queries.add(query, cx.out);
+    }
+    Ok(())
 }
 
 /// The words in the confirmations for subscribing and unsubscribing.
@@ -328,33 +343,17 @@ fn pubsub_channels(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> 
     if args.len() > 3 {
         return Err(error::bad_subcommand("PUBSUB", &args[1]));
     }
-    let (census, out) = (census(cx), &mut *cx.out);
-    let (reply, mut len) = (out.deferred_array(), 0);
-    census.each_name(kind, args.get(2), |name| {
-        out.bulk(name);
-        len += 1;
-    });
-    out.set_deferred(reply, len);
-    Ok(())
+    reply(cx, Query::Names(kind, args.get(2).map(ByteBuf::from)))
 }
 
 /// PUBSUB NUMSUB [channel [channel ...]], PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]
 fn pubsub_numsub(cx: &mut Cx, args: Args, kind: Kind) -> Result<(), CmdError> {
-    let census = census(cx);
-    cx.out.array((args.len() - 2) * 2);
-    for name in args.from(2) {
-        cx.out.bulk(name);
-        cx.out.int(census.listeners(kind, name) as i64);
-    }
-    Ok(())
+    reply(cx, Query::Listeners(kind, args.from(2).iter().map(ByteBuf::from).collect()))
 }
 
 /// PUBSUB NUMPAT
 fn pubsub_numpat(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    let mut patterns = 0;
-    census(cx).each_name(Kind::Pattern, None, |_| patterns += 1);
-    cx.out.int(patterns);
-    Ok(())
+    reply(cx, Query::Patterns)
 }
 
 /// PUBSUB HELP

@@ -10,7 +10,7 @@ use std::io::Read;
 use super::complaint::name_in;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, PORTS, file, id, memcached, twemproxy};
+use super::{Config, PORTS, file, id, memcached, secrets, twemproxy};
 use crate::error::{Error, Place};
 
 const USAGE: &str = "\
@@ -20,6 +20,8 @@ Usage: shoal [FILE]... [-] [--DIRECTIVE VALUE... | -OPTION [VALUE]]...
 Runs a node of Shoal, a distributed in-memory cache for the clients of Redis and memcached.
 
 Subcommands, each with its own --help:
+  init ADDRESS...         write the files of a new cluster and its gateways
+  status [ADDRESS]        say whether a cluster is healthy, and what to do if not
   local [--nodes N]       run a server as the child of a program or test
   compare SOURCE TARGET   check that two servers hold the same data
   restore FILE... TARGET  fill a running node or cluster from snapshots
@@ -41,6 +43,7 @@ Examples:
   shoal /etc/shoal.conf --port 7000
   shoal --bind '* -::*' --maxmemory 4gb --maxmemory-policy allkeys-adaptive
   shoal --port 7001 --memcached-port 0 --join 10.0.0.1:6379
+  shoal --gateway yes --join 10.0.0.1:6379 --cluster-secret-file /etc/shoal/secret
   shoal -m 1024 -p 11211 -l 127.0.0.1
 ";
 
@@ -92,6 +95,11 @@ pub(crate) fn parse_and_check(
                 is_other_server |= name != "shoal";
             }
             None if twemproxy::is_its_file(&to_path(arg)) => files_of_pools.push(to_path(arg)),
+            None if is_mistaken_subcommand(arg) => {
+                return Err(Error::CommandLine(format!(
+                    "{arg} is neither a file nor a subcommand: see 'shoal --help'"
+                )));
+            }
             None => file::load(&mut config, &to_path(arg))?,
         }
     }
@@ -110,6 +118,7 @@ pub(crate) fn parse_and_check(
         read.map_err(|source| Error::Read { path: "the standard input".into(), source })?;
         file::load_standard_input(&mut config, &text)?;
     }
+    secrets::take_from_environment(&mut config)?;
     apply(&mut config, args, is_memcached)?;
     memcached::finish(&mut config)?;
     twemproxy::load(&mut config, &files_of_pools)?;
@@ -151,6 +160,11 @@ fn is_file_or_program(arg: &str, is_first: bool) -> bool {
         file::is_directive(name.trim_start_matches(|char: char| !char.is_ascii()))
     });
     !arg.starts_with('-') && !is_line && (is_first || !file::is_directive(arg))
+}
+
+/// Whether `arg` is a plain word such as `start`, and no file has that name.
+fn is_mistaken_subcommand(arg: &str) -> bool {
+    !arg.is_empty() && arg.bytes().all(|byte| byte.is_ascii_lowercase()) && !to_path(arg).exists()
 }
 
 /// The name of the server that `arg` would start.

@@ -3,7 +3,7 @@
 //! A wrong line is often a mistyped password: joined to its name, on the line of another directive, or on a line
 //! of its own. So a word is shown only where it is known to be something else.
 
-use super::encoding::to_bytes;
+use super::encoding::{odd_space, to_bytes};
 use super::file::is_directive;
 use super::table::Id;
 use crate::error::{BadDirective, Error, Place};
@@ -27,10 +27,11 @@ pub(super) fn bad(place: &Place, words: &[String], reason: impl Into<String>, ex
     if name != first || harmless < values.len() {
         line.push(HIDDEN.into());
     }
+    let hint = odd_space(&to_bytes(&words.join(" "))).map_or_else(String::new, |odd| format!("; {odd}"));
     Error::Directive(Box::new(BadDirective {
         place: place.clone(),
         name: name.into(),
-        reason: reason.into(),
+        reason: reason.into() + &hint,
         expected: expected.into(),
         line: line.join(" ").trim_start().into(),
     }))

@@ -69,9 +69,38 @@ pub(crate) fn plain(file: &[u8]) -> Vec<u8> {
     lines.collect::<Vec<_>>().join(&b'\n')
 }
 
+/// Names the first character of `line` that looks like a space or like nothing, as after a copy from a web page.
+pub(crate) fn odd_space(line: &[u8]) -> Option<String> {
+    let is_invisible =
+        |char: char| matches!(char, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
+    let text = to_text(line);
+    // A byte that is not UTF-8 may be Latin-1.
+    let mut chars = text.chars().map(|char| if escaped(char) == Some(0xa0) { '\u{a0}' } else { char });
+    let odd = chars.find(|char| !char.is_ascii() && (char.is_whitespace() || is_invisible(*char)))?;
+    let name = match odd {
+        '\u{a0}' | '\u{2007}' | '\u{202f}' => "a non-breaking space",
+        _ if is_invisible(odd) => "an invisible character",
+        _ => "an unusual space",
+    };
+    Some(format!("the line has {name} (U+{:04X}), but only plain spaces separate words", u32::from(odd)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_only_looks_like_a_space_is_named() {
+        for (line, name) in [
+            ("a\u{a0}b".as_bytes(), "non-breaking space (U+00A0)"),
+            (b"a\xa0b", "non-breaking space (U+00A0)"),
+            ("a\u{200b}".as_bytes(), "invisible character (U+200B)"),
+            ("a\u{3000}".as_bytes(), "unusual space (U+3000)"),
+        ] {
+            assert!(odd_space(line).is_some_and(|text| text.contains(name)), "{line:?}");
+        }
+        assert_eq!(odd_space("voil\u{e0} \t".as_bytes()), None);
+    }
 
     #[test]
     fn any_bytes_come_back() {

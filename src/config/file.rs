@@ -1,8 +1,8 @@
 //! Parses configuration files.
 //!
 //! A file consists of lines of words with Redis's quoting. `#` starts a comment line. A later line overrides
-//! an earlier one, except that `save`, `cache` and `client-output-buffer-limit` accumulate. `include` reads another
-//! file at that point. The first invalid line ends the parsing with an error that shows its position, its
+//! an earlier one, except that `save`, `cache` and `client-output-buffer-limit` accumulate, as does `join` within one
+//! file. `include` reads another file at that point. The first invalid line ends the parsing with an error that shows its position, its
 //! text and what was expected. The directives on the command line are passed to [`apply`] as well, one per
 //! line. A line that begins with a dash holds options of memcached.
 //!
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::complaint::{self, bad};
 use super::encoding::{self, to_bytes, to_path, to_text};
 use super::table::Id;
-use super::{Config, id, memcached, modules, substitute};
+use super::{Config, id, memcached, modules, secrets, substitute};
 use crate::error::{Error, Place};
 use crate::ordered::ColdSort;
 use crate::text::glob::glob_match;
@@ -78,7 +78,8 @@ fn load_lines(
 pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth: usize) -> Result<(), Error> {
     let Some((name, given)) = words.split_first() else { return Ok(()) };
     if let Some(id) = Id::find(name) {
-        return assign(config, id, given).map_err(|reason| {
+        let all = if id == id::JOIN { &with_earlier_members(config, place, given) } else { given };
+        return assign(config, id, all).map_err(|reason| {
             if given.iter().skip(1).any(|word| begins_comment(id, word)) {
                 return bad(place, words, LATE_COMMENT, "");
             }
@@ -125,6 +126,10 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
         "user" | "include" | "rename-command" | "loadmodule" => {
             return refuse("wrong number of arguments", "");
         }
+        name if let Some(id) = secrets::read_by(name) => {
+            let [path] = given else { return refuse("wrong number of arguments", "the path of a file") };
+            return secrets::read(config, id, &to_path(path)).or_else(|reason| refuse(&reason, ""));
+        }
         "sentinel" => {
             return refuse(
                 "every node acts as a sentinel: remove this line, and set sentinel-master-names if the name is not mymaster",
@@ -141,10 +146,26 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
     Ok(())
 }
 
+/// The words of a `join` at `place`, after those of the earlier ones in the same file or command line.
+fn with_earlier_members(config: &mut Config, place: &Place, given: &[String]) -> Vec<String> {
+    let goes_on = match (config.last_join.replace(place.clone()), place) {
+        (Some(Place::File { path: earlier, line: before }), Place::File { path, line }) => {
+            earlier == *path && before < *line
+        }
+        (Some(Place::StandardInput { .. }), Place::StandardInput { .. })
+        | (Some(Place::CommandLine), Place::CommandLine) => true,
+        _ => false,
+    };
+    let earlier = config.text(id::JOIN);
+    let is_kept = goes_on && !earlier.is_empty() && given.iter().any(|word| !word.is_empty());
+    is_kept.then(|| earlier.to_string()).into_iter().chain(given.iter().cloned()).collect()
+}
+
 /// Whether a line may begin with this name.
 pub(super) fn is_directive(name: &str) -> bool {
     Id::find(name).is_some()
         || modules::is_directive(name)
+        || secrets::read_by(name).is_some()
         || NOT_ROWS.iter().chain(&IGNORED).any(|known| known.eq_ignore_ascii_case(name))
 }
 
@@ -163,7 +184,7 @@ fn begins_comment(id: Id, word: &str) -> bool {
 }
 
 /// Sets a directive to the words of a line.
-fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Reason> {
+pub(super) fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<(), super::Reason> {
     if given.is_empty() && id != id::SAVE {
         return Err("wrong number of arguments".into());
     }

@@ -162,6 +162,7 @@ pub(crate) const REGION_AUTO: Id = Id::of("region-auto");
 pub(crate) const REGION_MAX_SIZE: Id = Id::of("region-max-size");
 pub const SHARDED: Id = Id::of("sharded");
 pub const WITNESS: Id = Id::of("witness");
+pub const GATEWAY: Id = Id::of("gateway");
 pub const CLUSTER_SECRET: Id = Id::of("cluster-secret");
 pub(crate) const CLUSTER_SECRET_PREVIOUS: Id = Id::of("cluster-secret-previous");
 pub const CLUSTER_LEASE_TIME: Id = Id::of("cluster-lease-time");

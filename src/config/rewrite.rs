@@ -94,7 +94,10 @@ impl Config {
 
     fn differing(&self, other: &Config) -> VecSet<Id> {
         let (own, others) = (self.texts.read(), other.texts.read());
-        Id::all().filter(|&id| self.value(&own, id) != other.value(&others, id)).collect()
+        let is_from_outside = |id: Id| self.from_outside.contains(&(id, own[id.place()].clone()));
+        Id::all()
+            .filter(|&id| self.value(&own, id) != other.value(&others, id) && !is_from_outside(id))
+            .collect()
     }
 
     /// The lines that set a directive to its current value.

@@ -52,6 +52,7 @@ impl Config {
         if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
             return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
         }
+        self.check_gateway().map_err(|(id, why)| Error::Conflict(format!("{}: {why}", id.name())))?;
         for (place, &port) in PORTS.iter().enumerate() {
             let number = self.int(port);
             if let Some(&other) =
@@ -65,6 +66,24 @@ impl Config {
         }
         self.upstreams().map_err(Error::Conflict)?;
         self.check_caches().map_err(Error::Conflict)
+    }
+
+    /// Checks that a gateway has a cluster to follow, and is asked for nothing that only members do.
+    pub(crate) fn check_gateway(&self) -> Result<(), (Id, &'static str)> {
+        const NO_DATA: &str = "a gateway holds no data and writes no files: set this at the cluster's nodes";
+        let is_set = |id| !self.text(id).is_empty();
+        let wrong = [
+            (id::JOIN, !is_set(id::JOIN), "a gateway needs the addresses of its cluster's nodes"),
+            (
+                id::WITNESS,
+                self.flag(id::WITNESS),
+                "a witness votes and a gateway does not, so a node cannot be both",
+            ),
+            (id::SAVE, is_set(id::SAVE), NO_DATA),
+            (id::APPENDONLY, self.flag(id::APPENDONLY), NO_DATA),
+        ];
+        let first = wrong.into_iter().find(|(_, is_wrong, _)| *is_wrong && self.flag(id::GATEWAY));
+        first.map_or(Ok(()), |(id, _, why)| Err((id, why)))
     }
 
     /// Checks that other nodes could reach this one, and that no file has two uses. A lone node may start without that.
@@ -90,7 +109,8 @@ impl Config {
             format!(
                 "{name} and cluster-port, which is port + 10000 unless it is set, are both {number}: one of them must change"
             )
-        } else if self.cluster_port().is_none() && !self.text(id::JOIN).is_empty() {
+        } else if self.cluster_port().is_none() && !self.text(id::JOIN).is_empty() && !self.flag(id::GATEWAY)
+        {
             NO_CLUSTER_PORT.into()
         } else if let Some((file, other)) = shared {
             format!("{file} and {other} are the same file: one of them must change")

@@ -310,7 +310,22 @@ pub(super) fn hosts(words: &[&str]) -> Result<String, &'static str> {
     if words.iter().any(|word| word.contains('/')) {
         return Err("a host name has no scheme and no path");
     }
-    Ok(words.join(" "))
+    Ok(listed(words).collect::<Vec<_>>().join(" "))
+}
+
+/// The items of a list, which commas may separate as well as spaces.
+pub(crate) fn listed<'w>(words: &[&'w str]) -> impl Iterator<Item = &'w str> {
+    words.iter().flat_map(|word| word.split([',', ' '])).filter(|item| !item.is_empty())
+}
+
+/// Whether `host` is an IP address or may be the name of a machine.
+pub(crate) fn is_host(host: &str) -> bool {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    let (ip, interface) = bare.split_once('%').unwrap_or((bare, "none"));
+    is_name(host) || (ip.parse::<Ipv6Addr>().is_ok() && is_name(interface))
 }
 
 /// A text that INFO and tables can show as it is.
@@ -326,17 +341,21 @@ pub(super) fn names(words: &[&str]) -> Result<String, &'static str> {
 /// Members of a cluster as `host:port`, followed by `@cluster-port` if that is not port + 10000; a single
 /// empty word means none.
 pub(super) fn peers(words: &[&str]) -> Result<String, &'static str> {
-    if words == [""] {
+    if matches!(words, [] | [""]) {
         return Ok(String::new());
     }
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
     let fits = |word: &&str| {
         let (client, cluster_port) = word.split_once('@').map_or((*word, None), |(c, p)| (c, Some(p)));
-        let is_client = client.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && is_port(port));
+        let is_client = client.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port));
         is_client && cluster_port.is_none_or(is_port)
     };
-    if words.iter().all(fits) {
-        Ok(words.join(" "))
+    let mut members = Vec::new();
+    for member in listed(words) {
+        members.extend((!members.contains(&member)).then_some(member));
+    }
+    if !members.is_empty() && members.iter().all(fits) {
+        Ok(members.join(" "))
     } else {
         Err("each member must be given as host:port or host:port@cluster-port")
     }

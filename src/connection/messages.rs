@@ -3,7 +3,10 @@
 use super::Connection;
 use crate::broadcast::subscriptions;
 use crate::engine::settle::messages::Interest;
+use crate::engine::settle::queries::Queries;
+use crate::routing::network;
 use crate::state::pubsub::outbox::Arrivals;
+use crate::transaction;
 use crate::worker::mail;
 use crate::worker::patience;
 use std::future::poll_fn;
@@ -19,6 +22,15 @@ impl Connection {
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {
         let worker = Rc::clone(&self.worker);
+        if let Some(queries) = self.client.take_queries()
+            && patience::await_in_time(&worker.state.cluster, self.answer_queries(queries)).await
+                != Some(true)
+        {
+            // The client will publish them again, and the uplink would keep each attempt until a member is back.
+            self.client.discard_published();
+            self.kill();
+            return;
+        }
         if patience::await_in_time(&worker.state.cluster, self.try_settle_messages()).await != Some(true) {
             self.kill();
         }
@@ -39,6 +51,21 @@ impl Connection {
             client.confirm_subscriptions();
         }
         has_all
+    }
+
+    /// Has a member fill in the replies to PUBLISH and PUBSUB; false if none does.
+    async fn answer_queries(&mut self, mut queries: Queries) -> bool {
+        if self.client.conditions.messages.as_ref().is_some_and(|messages| messages.interest.is_some()) {
+            // Its own subscriptions count too.
+            subscriptions::told(&self.worker.state).await;
+        }
+        let Some(replies) = transaction::census(&network::of(&self.worker), queries.take_for_member()).await
+        else {
+            return false;
+        };
+        queries.replace(&replies, &mut self.output);
+        self.confirmed = self.output.mark();
+        true
     }
 
     async fn tell_others(&mut self) {

@@ -2,6 +2,7 @@
 //! connection waits for these [`Conditions`], and repairs the replies if they fail (`unconfirmed.rs`).
 
 pub(crate) mod messages;
+pub(crate) mod queries;
 pub(crate) mod unconfirmed;
 
 use super::client::{Caller, ReplyMode};
@@ -26,7 +27,7 @@ pub struct Conditions {
     pub waits: Waits,
     /// Changes that all nodes must have agreed on.
     pub asked: Vec<Arc<SettingsProposal>>,
-    /// What other nodes must have heard of subscriptions and messages. A proxy client has none.
+    /// What other nodes must have heard of subscriptions and messages. A proxy client has only queries.
     pub(crate) messages: Option<Box<messages::Messages>>,
     /// The lease under which data was read.
     pub lease: LeaseCheck,
@@ -58,6 +59,9 @@ impl Conditions {
         self.waits.append(more.waits);
         self.asked.extend(more.asked);
         self.lease.is_due |= more.lease.is_due;
+        if let Some(messages) = more.messages.filter(|messages| !messages.queries.is_empty()) {
+            self.messages.get_or_insert_default().queries.append(messages.queries);
+        }
     }
 }
 

@@ -25,7 +25,7 @@ mod session;
 mod shard;
 mod snapshot;
 mod standby;
-mod tool;
+pub(crate) mod tool;
 mod writer;
 
 use crate::broadcast::settings;
@@ -81,7 +81,8 @@ fn is_own_turn(state: &State, plan: &Plan) -> bool {
         return false;
     }
     let (me, map) = (cluster.me(), cluster.map());
-    let is_named = plan.node == me || !map.is_up(plan.node) && map.serving_nodes().next() == Some(me);
+    let is_named = (plan.node == me && !cluster.is_gateway())
+        || !map.is_up(plan.node) && map.serving_nodes().next() == Some(me);
     !cluster.is_on() || cluster.is_settled() && cluster.has_lease() && is_named
 }
 

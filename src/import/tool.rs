@@ -1,4 +1,4 @@
-//! What `shoal compare` and `shoal restore` share: how they are run, reach a server, and show their progress.
+//! What subcommands such as `shoal compare` share: how they are run, reach a server, and show their progress.
 
 use crate::client::{Endpoint, Url};
 use crate::config::Config;
@@ -15,7 +15,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the `work` of the tool `name` with its `options`, or prints its `usage` if there are none. The exit code is the
 /// result of the work, or `failed` after an error.
-pub(super) fn run<O>(
+pub(crate) fn run<O>(
     name: &str,
     usage: &str,
     failed: u8,
@@ -44,7 +44,7 @@ pub(super) fn progress_bar(total: u64) -> ProgressBar {
 }
 
 /// Splits an option into its name and its value, which follows `=` or is the `next` argument.
-pub(super) fn name_and_value(option: &str, next: impl FnOnce() -> Option<String>) -> (&str, String) {
+pub(crate) fn name_and_value(option: &str, next: impl FnOnce() -> Option<String>) -> (&str, String) {
     option
         .split_once('=')
         .map_or_else(|| (option, next().unwrap_or_default()), |(name, value)| (name, value.into()))
@@ -56,7 +56,7 @@ pub(super) fn number(name: &str, value: &str) -> Result<u64, String> {
 }
 
 /// The options that say how servers are reached. Errors quote no value, which may be a password.
-pub(super) struct Connecting {
+pub(crate) struct Connecting {
     /// Only the files for TLS are set.
     files: Config,
     timeout: Duration,
@@ -70,7 +70,7 @@ impl Default for Connecting {
 
 impl Connecting {
     /// Sets an option of the `tool`, which has no further ones.
-    pub(super) fn set(&mut self, tool: &str, name: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set(&mut self, tool: &str, name: &str, value: &str) -> Result<(), String> {
         let directive = match name {
             "--timeout" => {
                 self.timeout = Duration::from_secs(number(name, value)?.clamp(1, u32::MAX.into()));
@@ -85,7 +85,7 @@ impl Connecting {
     }
 
     /// The server at the `url` that the usage calls `name`, and the database in that URL.
-    pub(super) fn endpoint(&self, name: &str, url: &str) -> Result<(Endpoint, Option<usize>), String> {
+    pub(crate) fn endpoint(&self, name: &str, url: &str) -> Result<(Endpoint, Option<usize>), String> {
         let url = Url::parse(url).map_err(|why| format!("{name}: {why}"))?;
         let password = url
             .password

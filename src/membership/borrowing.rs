@@ -9,7 +9,6 @@ use crate::cluster::link::Sender;
 use crate::cluster::metadata::{Member, NodeId};
 use crate::state::State;
 use crate::state::cluster::borrowed;
-use crate::state::replication::{Replication, Role};
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::transport::data::{connect_to, kind};
 use crate::worker::tasks::{erased, spawn_local};
@@ -26,10 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Has clients wait for the map if the node is a member with files to load. This precedes the first client.
 pub(crate) fn prepare(state: &State, setup: &Setup) {
     if let Some(owner) = setup.owner.filter(|_| state.snapshots.is_loading()) {
-        // A partition without a role counts as served here, and the others would be told of its keys.
-        state
-            .keyspace
-            .each(|_, partition| partition.replication = Some(Box::new(Replication::new(Role::None, 0))));
+        state.give_up_partitions();
         state.cluster.identify(super::identity(setup.node, setup.incarnation, (owner.cluster, owner.key)));
         state.cluster.borrowed.begin(state.cluster.now_ns());
     }

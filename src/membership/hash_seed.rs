@@ -31,10 +31,12 @@ pub(crate) fn set(config: &Config) {
     // During the first rotation, the other members still have the seed of the previous secret.
     let of_secret = || secrets(config).iter().rev().find_map(|secret| derive(secret));
     // The file may be left from a cluster that the node has left.
-    if path(config).exists() && !consensus::file_in(&to_path(&config.text(id::DIR))).exists() {
-        file::discard(&path(config));
+    let own = Some(path(config)).filter(|path| !config.flag(id::GATEWAY) && path.exists());
+    if let Some(path) = own.as_ref().filter(|_| !consensus::file_in(&to_path(&config.text(id::DIR))).exists())
+    {
+        file::discard(path);
     }
-    if let Some(seed) = read(&path(config)).or_else(of_secret) {
+    if let Some(seed) = own.and_then(|path| read(&path)).or_else(of_secret) {
         hasher::seed(words(seed));
     }
 }

@@ -223,6 +223,10 @@ impl Membership {
         };
         let hint = match nodes.await {
             Ok(Ok(answer)) if let Some(address) = told(seed, &answer) => return Ok((address, String::new())),
+            // A gateway needs no password.
+            Ok(Ok(answer)) if answer.lines().any(refuses_login) && self.state.cluster.is_gateway() => {
+                format!(" (if the cluster-port of {seed} is another, name it host:port@cluster-port)")
+            }
             Ok(Ok(answer)) if answer.lines().any(refuses_login) => {
                 format!(" ({seed} wants another password: is requirepass the same here?)")
             }

@@ -5,7 +5,8 @@
 //! the data itself travels through the streams of `state/replication.rs`. Membership has its own thread, so
 //! that no command, however long, can make a lease expire.
 //!
-//! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins.
+//! A node accepts links from other nodes from its start. It founds a cluster when the first of them joins. A gateway has this thread
+//! too, but only follows a member (`gateway.rs`).
 
 pub(crate) mod borrowing;
 mod busy;
@@ -13,10 +14,12 @@ mod calm;
 mod clocks;
 mod directory;
 mod forgetting;
+mod gateway;
 pub(crate) mod hash_seed;
 mod joining;
 mod leading;
 mod leaving;
+mod listing;
 mod meeting;
 mod news;
 mod peers;
@@ -25,11 +28,13 @@ mod recovering;
 mod replicas;
 mod returning;
 mod setup;
+mod sponsoring;
 mod users;
 mod watching;
 mod zones;
 
 use crate::cluster::consensus::{self, Consensus, Owner};
+use crate::cluster::gateways::{Listing, is_gateway};
 use crate::cluster::joining::BootstrapState;
 use crate::cluster::lead::Leader;
 use crate::cluster::link::{Identity, VERSIONS};
@@ -86,6 +91,14 @@ mod kind {
     pub const QUERIES: u8 = 0x2d;
     /// Says that a worker of the sender is busy.
     pub const BUSY: u8 = 0x2e;
+    /// From a gateway: asks for a lease and the map.
+    pub const SPONSOR: u8 = 0x30;
+    /// From a gateway: its figures.
+    pub const REPORT: u8 = 0x31;
+    /// Asks the leader to change the list of gateways.
+    pub const LISTING: u8 = 0x32;
+    /// To a gateway.
+    pub const QUESTION: u8 = crate::state::cluster::gateways::QUESTION;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -113,15 +126,22 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
             tokio::select! {
                 () = body => {}
                 true = async { state.asked_to_leave().await; state.cluster.is_on() } => {
-                    own.leave().await;
+                    if !state.cluster.is_gateway() {
+                        own.leave().await;
+                    }
                     clients.close();
                     let _ = timeout(CLOSE_CLIENTS_TIMEOUT, dismiss(state)).await;
                     let _ = timeout(LAST_JOBS_TIMEOUT, deliver_last_jobs(state)).await;
+                    if state.cluster.is_gateway() {
+                        own.withdraw().await;
+                    }
                     state.stop();
                 }
                 () = state.stopped() => {}
             }
-            own.tell_losses().await;
+            if !state.cluster.is_gateway() {
+                own.tell_losses().await;
+            }
             let consensus = own.consensus.borrow_mut().take();
             if let Some(consensus) = consensus {
                 let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
@@ -175,6 +195,13 @@ struct Membership {
     proposing: tokio::sync::RwLock<()>,
     /// Held while a change of users is proposed here. True if the outcome of the last one is unknown.
     changing_users: tokio::sync::Mutex<bool>,
+    /// The same for the list of gateways, and the requests that wait for it.
+    changing_list: tokio::sync::Mutex<bool>,
+    pending_listings: RefCell<Vec<Listing>>,
+    /// What it has encoded for gateways.
+    encoded: RefCell<sponsoring::Encoded>,
+    /// When it has heard from members, if it is a gateway.
+    heard: gateway::Heard,
     /// What it knows of other nodes that wait for a cluster, while it waits itself.
     bootstrap: RefCell<Option<BootstrapState>>,
     /// The nodes by which CLUSTER MEET has asked it to join.
@@ -226,6 +253,10 @@ impl Membership {
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
             changing_users: tokio::sync::Mutex::default(),
+            changing_list: tokio::sync::Mutex::default(),
+            pending_listings: RefCell::default(),
+            encoded: RefCell::default(),
+            heard: gateway::Heard::default(),
             bootstrap: RefCell::default(),
             met: RefCell::default(),
             promise: Cell::new(None),
@@ -244,6 +275,7 @@ impl Membership {
                     // sent before its links ended does not count as a later sign of life.
                     match came {
                         Incoming::Asked(sender, frame) => drop(spawn_local(this.answer(sender, frame))),
+                        Incoming::Gone(node) if is_gateway(node) => this.state.note_gateway_gone(node),
                         Incoming::Gone(node) => drop(spawn_local(async move {
                             if let Some(consensus) = this.consensus() {
                                 consensus.note_gone(node);
@@ -252,6 +284,9 @@ impl Membership {
                     }
                 }
             });
+        }
+        if self.state.cluster.is_gateway() {
+            return self.run_gateway(setup.join).await;
         }
         for listener in setup.listeners {
             match TcpListener::from_std(listener) {
@@ -333,6 +368,8 @@ impl Membership {
         spawn_local(Rc::clone(self).maintain_replicas());
         spawn_local(Rc::clone(self).propose_settings());
         spawn_local(Rc::clone(self).propose_for_admins());
+        spawn_local(Rc::clone(self).propose_listings());
+        spawn_local(Rc::clone(self).look_after_gateways());
     }
 }
 

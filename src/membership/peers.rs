@@ -83,6 +83,11 @@ impl Membership {
                 Some(consensus) => consensus.handle(kind, &payload).await.map_err(Into::into),
                 None => Err("not a member".into()),
             },
+            kind::QUESTION => self.answer_member(&payload).await,
+            _ if self.state.cluster.is_gateway() => Err("not a member".into()),
+            kind::SPONSOR => self.sponsor(&sender, &payload),
+            kind::REPORT => self.note_gateway(&sender, &payload),
+            kind::LISTING => self.answer_listing(peer.node, &payload).await,
             kind::PREPARE => self.prepare(&payload).await,
             kind::JOIN => match decode::<(Member, u64)>(&payload) {
                 Ok((member, _)) if self.is_clone(member.id, member.incarnation).await => {
@@ -128,6 +133,9 @@ impl Membership {
 
     /// Sends a request to the leader, which may be this node, and returns its answer.
     pub(super) async fn ask_leader(&self, kind: u8, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        if self.state.cluster.is_gateway() {
+            return self.ask_leader_of_sponsor(kind, payload).await;
+        }
         let consensus = self.consensus().ok_or("not a member")?;
         let mut status = consensus.status();
         let leader = status.borrow().leader.ok_or("no leader is known")?;

@@ -4,12 +4,13 @@ use super::leading::HEARTBEAT_INTERVAL;
 use super::users::Edits;
 use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::consensus;
-use crate::cluster::metadata::{self, Change, NodeId, Outcome};
-use crate::cluster::{regions, search};
+use crate::cluster::metadata::{self, Change, Metadata, NodeId, Outcome};
+use crate::cluster::{gateways, regions, search};
 use crate::state::cluster::AdminProposal;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -40,7 +41,7 @@ impl Membership {
                 // The deadline counts from the latest of them.
                 let since_ns = together.last().map_or(0, |proposal| proposal.since_ns);
                 let until_ns = since_ns + ANSWER_TIMEOUT.as_nanos() as u64;
-                let (node, number) = (self.id(), fastrand::u64(..));
+                let (node, number) = (gateways::proposer(self.id()), fastrand::u64(..));
                 together.iter().for_each(|proposal| _ = proposal.number.set(number));
                 let change = Change::Once { node, number, change: Box::new(Change::Set(settings)) };
                 // To the leader, and from there to the others.
@@ -104,6 +105,32 @@ impl Membership {
         if let Some(node) = gone.filter(is_gone) {
             consensus.remove(node).await?;
         }
+        Ok(outcome)
+    }
+
+    /// Proposes what `make` derives from the latest map, if this node leads. The caller holds the lock that keeps like changes apart.
+    /// That guards `is_in_doubt`, which is true if the outcome of the last one is unknown.
+    pub(super) async fn propose_on_latest(
+        &self,
+        is_in_doubt: &mut bool,
+        make: impl AsyncFnOnce(Arc<Metadata>) -> Result<Change, Failure>,
+    ) -> Result<Outcome, Failure> {
+        let consensus = self.consensus().ok_or("not a member")?;
+        let term = consensus.status().borrow().term;
+        // A new leader may not have applied all that is agreed.
+        consensus.confirm_quorum().await.map_err(|_| "this node does not lead a majority")?;
+        if std::mem::replace(is_in_doubt, true) {
+            // The last change may still be in the log. It is applied before this empty one.
+            self.propose_here(Change::Set(metadata::Settings::new())).await?;
+        }
+        let map = consensus.metadata().borrow().clone();
+        let change = make(map).await?;
+        let _proposing = self.proposing.read().await;
+        if consensus.status().borrow().term != term {
+            return Err("another leader may have made a change meanwhile".into());
+        }
+        let outcome = consensus.propose(change).await?;
+        *is_in_doubt = false;
         Ok(outcome)
     }
 

@@ -2,12 +2,14 @@
 
 use super::directory;
 use crate::cluster::consensus::{self, Owner};
+use crate::cluster::gateways;
 use crate::cluster::metadata::{Member, NodeId};
 use crate::command::server::shared_settings;
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::server::listeners::{self, Unavailable};
 use crate::state::State;
+use crate::state::cluster::awaited::new_incarnation;
 use std::path::PathBuf;
 
 /// What a node knows about itself before it contacts the cluster.
@@ -41,6 +43,9 @@ fn needed_port(config: &Config, is_member: bool) -> Result<Option<u16>, Error> {
 
 /// Checks that a member could read and write its file. Returns the node's cluster, and the port that [`set_up`] needs.
 pub(crate) fn probe(config: &Config) -> Result<(Option<u64>, Option<u16>), Error> {
+    if config.flag(id::GATEWAY) {
+        return Ok((None, None));
+    }
     let path = consensus::file_in(&PathBuf::from(&*config.text(id::DIR)));
     if path.exists() || !config.text(id::JOIN).is_empty() {
         crate::persistence::file::probe_writing(&path)
@@ -55,6 +60,9 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     let config = &state.config;
     let dir = PathBuf::from(&*config.text(id::DIR));
     let join: Vec<String> = config.text(id::JOIN).split_whitespace().map(String::from).collect();
+    if config.flag(id::GATEWAY) {
+        return Ok(set_up_gateway(state, join, dir));
+    }
     let (owner, stored) = directory::open(config, &dir)?.unzip();
     let stored = stored.unwrap_or_default();
     let is_wanted = needed_port(config, owner.is_some())?.is_some();
@@ -77,7 +85,7 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     };
     state.cluster.announce_port(port);
     state.cluster.note_lease_time(config.int(id::CLUSTER_LEASE_TIME) as u64);
-    let node = owner.map_or_else(|| fastrand::u64(1..), |owner| owner.node);
+    let node = owner.map_or_else(gateways::new_member_id, |owner| owner.node);
     // A node that is alone may join a cluster later, and keeps its clients then.
     state.clients.number_for(node);
     if owner.is_some() || !join.is_empty() {
@@ -107,5 +115,16 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     if stored.is_founded() {
         shared_settings::adopt_stored_users(state, stored.settings);
     }
-    Ok(Setup { listeners, port, join, dir, owner, members, node, incarnation: fastrand::u64(1..) })
+    Ok(Setup { listeners, port, join, dir, owner, members, node, incarnation: new_incarnation() })
+}
+
+/// A gateway opens no port for other nodes and has no file, so each of its processes has a new name.
+fn set_up_gateway(state: &State, join: Vec<String>, dir: PathBuf) -> Setup {
+    let node = gateways::new_gateway_id();
+    tracing::info!("This gateway serves requests once it has reached a cluster by {}", join.join(" or "));
+    state.clients.number_for(node);
+    state.give_up_partitions();
+    state.await_cluster(node);
+    let (listeners, members) = Default::default();
+    Setup { listeners, port: 0, join, dir, owner: None, members, node, incarnation: new_incarnation() }
 }

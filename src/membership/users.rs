@@ -20,26 +20,28 @@ impl Membership {
         edits: &Edits,
     ) -> Result<Outcome, Failure> {
         let Some(settings) = settings_with_users(&mut change) else { return self.propose_here(change).await };
-        let mut is_in_doubt = self.changing_users.lock().await;
-        let consensus = self.consensus().ok_or("not a member")?;
-        let term = consensus.status().borrow().term;
-        // A new leader may not have applied all that is agreed.
-        consensus.confirm_quorum().await.map_err(|_| "this node does not lead a majority")?;
-        if std::mem::replace(&mut *is_in_doubt, true) {
-            // The last change may still be in the log. It is applied before this empty one.
-            self.propose_here(Change::Set(Settings::new())).await?;
-        }
-        let (state, map) = (Arc::clone(&self.state), consensus.metadata().borrow().clone());
-        let (proposed, edits) = (std::mem::take(settings), edits.clone());
-        // A user with thousands of patterns takes long to parse, and this thread grants the leases.
-        *settings = tokio::task::spawn_blocking(move || edited(&state.acl, &map, &proposed, &edits)).await?;
-        let _proposing = self.proposing.read().await;
-        if consensus.status().borrow().term != term {
-            return Err("another leader may have changed the users meanwhile".into());
-        }
-        let outcome = consensus.propose(change).await?;
-        *is_in_doubt = false;
-        Ok(outcome)
+        let proposed = std::mem::take(settings);
+        let make = async |map| {
+            let settings = self.edit_apart(map, proposed, edits.clone()).await?;
+            if let Change::Once { change, .. } = &mut change {
+                **change = Change::Set(settings);
+            }
+            Ok(change)
+        };
+        self.propose_on_latest(&mut *self.changing_users.lock().await, make).await
+    }
+
+    /// Runs [`edited`] on another thread: a user with thousands of patterns takes long to parse, and this one grants the leases.
+    ///
+    /// Within the function that has the async closure, this would make the compiler report a cycle through the size of `Config`.
+    async fn edit_apart(
+        &self,
+        map: Arc<Metadata>,
+        proposed: Settings,
+        edits: Edits,
+    ) -> Result<Settings, Failure> {
+        let state = Arc::clone(&self.state);
+        Ok(tokio::task::spawn_blocking(move || edited(&state.acl, &map, &proposed, &edits)).await?)
     }
 }
 

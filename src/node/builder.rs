@@ -161,6 +161,11 @@ impl Builder {
         )
     }
 
+    /// Makes it a gateway of the cluster whose nodes listen at these addresses. It then holds no data, and needs no port and no `dir`.
+    pub fn gateway(self, members: impl IntoIterator<Item = impl ToString>) -> Builder {
+        self.set("gateway", "yes").join(members)
+    }
+
     /// How long [`start`](Builder::start) waits for the cluster; 30 seconds by default. With `None` it does not wait, and requests do.
     pub fn join_timeout(self, timeout: Option<Duration>) -> Builder {
         Builder { join_timeout: timeout, ..self }
@@ -224,6 +229,9 @@ impl Builder {
 
 /// Whether a node with `config` is part of a cluster, or lets others join it.
 pub(crate) fn is_member(config: &Config) -> bool {
+    if config.flag(id::GATEWAY) {
+        return false;
+    }
     [id::JOIN, id::CLUSTER_PORT, id::CLUSTER_SECRET].into_iter().any(|id| config.is_named(id))
         || config.is_named(id::DIR) && consensus::file_in(Path::new(&*config.text(id::DIR))).exists()
 }

@@ -545,21 +545,15 @@ fn run_worker(
         if index == 0 {
             spawn_local(settings::run(worker.clone()));
             spawn_local(crate::broadcast::users::run(Arc::clone(&state)));
-            spawn_local(edits::run(worker.clone(), host));
             spawn_local(crate::regions::keep(network::of(&worker)));
             spawn_local(crate::routing::distribute::redefine::finish_abandoned(worker.clone()));
-            spawn_local(crate::broadcast::key_counts::run(worker.clone()));
-            spawn_local(crate::broadcast::aware::run(worker.clone()));
-            spawn_local(crate::broadcast::load::run(worker.clone()));
             spawn_local(crate::upstream::warm::run(network::of(&worker)));
-            spawn_local(eviction::run(worker.clone()));
             spawn_local(persistence::jobs::run(worker.clone()));
-            spawn_local(sentinel::run(worker.clone()));
-            spawn_local(sentinel::list_clients(worker.clone()));
-            spawn_local(crate::broadcast::announced::run(worker.clone()));
             spawn_local(tls::reload::run(Arc::clone(&state), Arc::clone(&listeners)));
             spawn_local(crate::worker::cursors::run(Arc::clone(&state)));
-            spawn_local(crate::broadcast::passwords::run(Arc::clone(&state)));
+            if !state.cluster.is_gateway() {
+                start_duties(&worker, host);
+            }
         }
         let freed = Arc::clone(&state);
         spawn_local(async move { freed.lazyfree.take_back().await });
@@ -582,10 +576,25 @@ fn run_worker(
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
 }
 
+/// Starts what a node does for its data and for the other members. A gateway has neither.
+fn start_duties(worker: &Rc<Worker>, host: Arc<Host>) {
+    spawn_local(edits::run(worker.clone(), host));
+    spawn_local(crate::broadcast::key_counts::run(worker.clone()));
+    spawn_local(crate::broadcast::aware::run(worker.clone()));
+    spawn_local(crate::broadcast::load::run(worker.clone()));
+    spawn_local(eviction::run(worker.clone()));
+    spawn_local(sentinel::run(worker.clone()));
+    spawn_local(sentinel::list_clients(worker.clone()));
+    spawn_local(crate::broadcast::announced::run(worker.clone()));
+    spawn_local(crate::broadcast::passwords::run(Arc::clone(&worker.state)));
+}
+
 /// Starts what requests in a cluster need of `worker`, one of `workers`. The simulation runs this too.
 fn start_request_path(worker: &Rc<Worker>, workers: usize) {
     worker.link_server.set(Some(crate::server::links::serve));
-    spawn_local(crate::replication::read_leases::keep(network::of(worker), worker.index, workers));
+    if !worker.state.cluster.is_gateway() {
+        spawn_local(crate::replication::read_leases::keep(network::of(worker), worker.index, workers));
+    }
     if worker.index == 0 {
         spawn_local(subscriptions::run(worker.clone()));
         spawn_local(crate::broadcast::awaited::run(worker.clone()));

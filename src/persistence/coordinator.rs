@@ -82,7 +82,7 @@ impl Sessions {
         let (is_alone, mut is_complete) = (!cluster.is_on(), true);
         // All coordinators ask in the same order, so one of them gets all turns.
         let mut members = if is_alone { Vec::new() } else { cluster.serving_nodes() };
-        members.push(cluster.me());
+        members.extend((!cluster.is_gateway()).then(|| cluster.me()));
         members.cold_sort();
         members.dedup();
         for node in members.into_iter().map(|node| (node != cluster.me()).then_some(node)) {

@@ -38,6 +38,9 @@ fn saves_unasked(state: &State) -> bool {
 
 /// Takes up the import of the node's last process, unless the node has become a member of a cluster.
 pub(crate) fn resume(state: &State, is_member: bool) -> Result<(), String> {
+    if state.cluster.is_gateway() {
+        return Ok(());
+    }
     let path = path(state);
     let unreadable = |why: String| {
         format!(

@@ -32,6 +32,9 @@ pub(crate) fn has_files(config: &Config) -> bool {
 
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
+    if state.cluster.is_gateway() {
+        return;
+    }
     let logged = newest::may_be_log(&state.config).then(|| log::size(&state.config));
     let path = path(&state.config);
     if logged.is_none() && log::size(&state.config) > 0 {
@@ -68,6 +71,9 @@ fn unsavable(config: &Config) -> Option<String> {
 /// Checks what [`restore`] needs, short of loading the data: a node that runs may leave no memory for that. Returns lines of remarks.
 pub(crate) fn probe(state: &State, cluster: Option<u64>) -> Result<String, String> {
     let config = &state.config;
+    if config.flag(id::GATEWAY) {
+        return Ok(String::new());
+    }
     if config.flag(id::APPENDONLY) {
         log::probe(config)?;
     }
@@ -108,6 +114,9 @@ fn probe_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
 
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.
 pub(crate) fn restore(state: &State, cluster: Option<u64>) {
+    if state.cluster.is_gateway() {
+        return;
+    }
     let load = |()| if state.snapshots.is_loading() { load_newest(state, cluster) } else { Ok(false) };
     let checked = cluster.map_or(Ok(()), |cluster| origin::check(state, cluster));
     let loaded =

@@ -24,7 +24,9 @@ pub(crate) fn by_signal(config: &Config, directive: Id) -> Stop {
 
 /// Has the node save a snapshot once it has stopped, if `how` or its rules say so; returns whether they do.
 pub(crate) fn plan(state: &State, how: Stop) -> bool {
-    let saves = how.saves.unwrap_or_else(|| has_rules(&state.config)) && !state.snapshots.is_loading();
+    let saves = how.saves.unwrap_or_else(|| has_rules(&state.config))
+        && !state.snapshots.is_loading()
+        && !state.cluster.is_gateway();
     state.snapshots.status().saves_at_exit = saves;
     saves
 }

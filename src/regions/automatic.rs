@@ -13,7 +13,7 @@ use super::{describe, edit, home, may_move, measure, measure_once};
 use crate::cluster::regions::{Region, Regions};
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet, Requests};
 use crate::state::transaction::{Answer, Ask};
-use crate::transaction::{Net, ask, join_all, within};
+use crate::transaction::{Net, ask, ask_any_member, join_all, within};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -55,9 +55,16 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     may_move(state, db)?;
     check_can_add(&Regions::of(&state.cluster.map()), db, prefix)?;
     let before = state.regions.totals(db, prefix);
-    let others = count_requests(net, db, prefix).await;
+    let others = if state.cluster.is_gateway() {
+        // It has no partitions to count in.
+        let answer = ask_any_member(net, Ask::Trial(db, prefix.to_vec())).await;
+        let Some(Answer::Measured(usage)) = answer else { return Err(super::UNSERVED.into()) };
+        usage.requests
+    } else {
+        count_requests(net, db, prefix).await
+    };
     let totals = state.regions.totals(db, prefix);
-    let nodes = state.cluster.serving_nodes().len() as u64;
+    let nodes = state.cluster.serving_nodes().len().max(state.cluster.gateway_count()) as u64;
     if others > BASE_REQUESTS + nodes * totals.keys.saturating_sub(before.keys) {
         return Err("most requests for its keys are no transactions".into());
     }
@@ -125,7 +132,7 @@ pub(super) fn absorb_nested(table: &mut Regions, db: usize, prefix: &[u8]) {
 
 /// Runs a trial, and estimates the cluster's requests for keys with `prefix` outside distributed transactions. It counts in
 /// this node's partitions, and extrapolates.
-async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
+pub(super) async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
     let state = &*net.worker().state;
     let mut requests = 0;
     let enter = async |number| loop {

@@ -43,6 +43,9 @@ pub(crate) async fn keep(net: Net) {
                     Order::Remove(db, prefix, done) => done(remove(&task_net, db, &prefix).await),
                     Order::List(done) => done(Ok(list(&task_net).await)),
                     Order::ReleaseFlushes(revision) => flushes::release(&task_net, revision).await,
+                    Order::Count(db, prefix, done) => {
+                        done(Ok(automatic::count_requests(&task_net, db, &prefix).await))
+                    }
                     Order::Try(db, prefix) => automatic::try_out(&task_net, db, &prefix).await,
                 }
             }));

@@ -5,10 +5,12 @@ use super::{
     PROGRESS_TIMEOUT, ProgressWait, RETRY_DELAY, await_keys, enter, home_for, may_move, propose_change,
     when_served,
 };
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::{Change, Metadata, Settings};
 use crate::cluster::regions::Regions;
 use crate::cluster::unfinished::Unfinished;
 use crate::state::State;
+use crate::state::cluster::gateways::Presence;
 use crate::state::keyspace::resharding::UNSERVED;
 use crate::transaction::{Net, within};
 use std::rc::Rc;
@@ -99,6 +101,17 @@ impl Turn {
             record.node == state.cluster.me() && Some(record.incarnation) == state.cluster.incarnation();
         let is_gone = if is_this_process {
             !state.regions.tasks.lock().contains(&record.task)
+        } else if state.cluster.is_gateway() {
+            false
+        } else if is_gateway(record.node) {
+            // A member that has just started may not have heard of it yet.
+            let uptime = state.started.elapsed();
+            let presence = state.cluster.gateways.presence(
+                record.node,
+                state.cluster.now_ns(),
+                uptime.as_nanos() as u64,
+            );
+            presence != Presence::Linked && uptime > 4 * state.cluster.lease_time()
         } else {
             record.has_lost_its_node(map)
         };

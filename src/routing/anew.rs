@@ -62,8 +62,10 @@ impl PendingRequest<'_> {
         let first = &self.request.parts[0];
         let mut removed = 0;
         loop {
-            // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`).
-            if self.request.flush.is_some() && self.given_up != PartitionSet::ALL {
+            // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`). Nor does it for a gateway's,
+            // which start over: their clients must get no error.
+            let is_partial = self.request.flush.is_some() && self.given_up != PartitionSet::ALL;
+            if is_partial && !self.worker.state.cluster.is_gateway() {
                 // This error replaces the answers of all parts.
                 *self.failure = None;
                 return self.unknown(first, Cause::Unconfirmed);

@@ -22,6 +22,8 @@ pub const FOLLOWS: u8 = 8;
 const IS_FOLLOWED: u8 = 64;
 /// In the byte of the protocol version: see [`RequestHeader::holds`].
 const HOLDS: u8 = 2;
+/// In the same byte: see [`RequestHeader::reads_copy`].
+const READS_COPY: u8 = 4;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
 /// In the byte of the kind: [`RequestHeader::regions`] is present, just before the user's name.
@@ -61,6 +63,8 @@ pub struct RequestHeader<'h> {
     pub flags: u8,
     /// Whether the messages that the request publishes are held back until the sender releases them.
     pub holds: bool,
+    /// Whether a replica may answer the request. Only gateways ask for that.
+    pub reads_copy: bool,
     /// The id of its connection at the sending node.
     pub client: u64,
     /// Which request this is, if it is recorded.
@@ -182,7 +186,8 @@ impl<'h> RequestHeader<'h> {
         let kind = kind | if self.again.first_known.is_some() { HAS_FIRST_KNOWN } else { 0 };
         let kind = kind | if self.regions != 0 { HAS_REGIONS } else { 0 };
         let flags = self.flags | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
-        put(&[u8::from(self.proto == Proto::Resp3) | if self.holds { HOLDS } else { 0 }, kind, flags]);
+        let proto = u8::from(self.proto == Proto::Resp3) | if self.holds { HOLDS } else { 0 };
+        put(&[proto | if self.reads_copy { READS_COPY } else { 0 }, kind, flags]);
         put(&self.client.to_le_bytes());
         put(&self.attempt.request.to_le_bytes());
         put(&[self.attempt.before, self.again.partition]);
@@ -222,10 +227,11 @@ impl<'h> RequestHeader<'h> {
             db: u32::from_le_bytes(*db),
             known: u64::from_le_bytes(*known),
             regions,
-            proto: if proto & !HOLDS == 1 { Proto::Resp3 } else { Proto::Resp2 },
+            proto: if proto & !(HOLDS | READS_COPY) == 1 { Proto::Resp3 } else { Proto::Resp2 },
             kind,
             flags: flags & !IS_FOLLOWED,
             holds: proto & HOLDS != 0,
+            reads_copy: proto & READS_COPY != 0,
             client: u64::from_le_bytes(*client),
             attempt: Attempt {
                 request: u64::from_le_bytes(*request),
@@ -266,6 +272,7 @@ mod tests {
             kind: Kind::Single,
             flags: REPORTS | flags,
             holds: true,
+            reads_copy: true,
             client,
             attempt: Attempt { request, before: 0, is_followed },
             again: Again::default(),
@@ -306,6 +313,7 @@ mod tests {
                     kind,
                     flags,
                     holds: kind == Kind::Transaction,
+                    reads_copy: kind == Kind::Single,
                     client,
                     attempt,
                     again,

@@ -19,6 +19,7 @@ mod here;
 mod large;
 mod merge;
 mod multiget;
+mod nearby;
 pub(crate) mod network;
 mod outcome;
 pub(crate) mod peer;
@@ -45,7 +46,7 @@ use crate::engine::table::command::Merge;
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::cluster::LocalMap;
-use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
+use crate::transport::data::{FORGOTTEN, MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
@@ -110,6 +111,7 @@ fn ask_all(
     let mut numbers = Numbers::new(worker, count);
     let links = worker.links.borrow();
     let mut followed = run::followed(&worker.state, requests);
+    let nearby = nearby::for_batch(worker, requests);
     let how = match count {
         1 => Sent::Alone,
         _ if size::may_repeat(&worker.state, requests) => Sent::InBatch,
@@ -122,7 +124,10 @@ fn ask_all(
         for part in &request.parts {
             let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
             let is_current = may_send && worker.state.keyspace.is_sharded_as(&request.sharding);
-            let target = if is_current { node_of(&map, part) } else { None };
+            let replica = nearby
+                .and_then(|all| nearby::replica_for(all, part))
+                .filter(|node| links.get(node).is_some());
+            let target = if is_current { replica.or_else(|| node_of(&map, part)) } else { None };
             let Some(node) = target else {
                 asked.push(None);
                 continue;
@@ -136,7 +141,7 @@ fn ask_all(
             let sent = match *link {
                 Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                    let veto = size::veto(part, how);
+                    let (run, veto) = (Run { reads_copy: replica.is_some(), ..run }, size::veto(part, how));
                     send(worker, sender, request, part, run, known.is_some(), veto).ok()
                 }
                 _ => None,
@@ -309,6 +314,9 @@ fn header<'r>(
     if user.len() > usize::from(u16::MAX) {
         return Err(CallError::Full);
     }
+    if run.attempt.before > 0 && worker.state.cluster.now_ns() > run.kept_until_ns {
+        return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
+    }
     let flags = [
         (true, REPORTS),
         (Detail::wanted(&worker.state) == Detail::Commands, REPORTS_COMMANDS),
@@ -328,6 +336,7 @@ fn header<'r>(
         },
         flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
         holds: caller.holds,
+        reads_copy: run.reads_copy,
         client: caller.client,
         attempt: run.attempt,
         again: run.again(part),

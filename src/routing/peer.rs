@@ -434,13 +434,15 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    let (RequestHeader { cover, known, attempt, holds, .. }, regions) = (*asked, Some(asked.regions));
+    let (RequestHeader { cover, known, attempt, holds, reads_copy, .. }, regions) =
+        (*asked, Some(asked.regions));
     client.caller = client::Caller::Peer(client::Peer {
         cover,
         known,
         regions,
         attempt,
         holds,
+        reads_copy,
         ..client::Peer::default()
     });
     client.tracking = None;

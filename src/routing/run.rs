@@ -8,6 +8,7 @@ use crate::engine::table::footprint::{
 };
 use crate::state::State;
 use crate::state::cluster::awaited::Ticket;
+use crate::state::cluster::gateways::FORGET_NS;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
 use crate::worker::Worker;
@@ -23,6 +24,11 @@ pub(super) struct Run {
     pub(super) began: Instant,
     /// The version of the map before the first attempt that may have run.
     pub(super) version: u64,
+    /// When the members may have dropped its record, by a clock that also runs while the machine is suspended. They keep it for as long as
+    /// a member waits, but take a silent gateway for dead.
+    pub(super) kept_until_ns: u64,
+    /// Whether the attempt goes to a replica: see `nearby.rs`.
+    pub(super) reads_copy: bool,
 }
 
 impl Run {
@@ -72,12 +78,16 @@ impl Numbers {
         began: Instant,
         version: u64,
     ) -> Run {
-        let mut attempt = Attempt { is_followed, ..Attempt::default() };
+        let (mut attempt, mut kept_until_ns) = (Attempt { is_followed, ..Attempt::default() }, u64::MAX);
         if part.is_recorded || is_followed {
-            let begin = || self.worker.state.cluster.awaited.begin(self.worker.index, self.count);
+            let cluster = &self.worker.state.cluster;
+            if cluster.is_gateway() {
+                kept_until_ns = cluster.now_ns() + FORGET_NS / 2;
+            }
+            let begin = || cluster.awaited.begin(self.worker.index, self.count);
             attempt.request = self.ticket.get_or_insert_with(begin).number(nth, false);
         }
-        Run { attempt, began, version }
+        Run { attempt, began, version, kept_until_ns, reads_copy: false }
     }
 }
 

@@ -3,6 +3,7 @@
 use super::links;
 use super::listen::{self, Arrival};
 use super::listeners::Listeners;
+use crate::broadcast::survey;
 use crate::cluster::link::Connection;
 use crate::connection::{self, Batches, Traveller};
 use crate::replication::sender;
@@ -37,6 +38,8 @@ pub(crate) enum Job {
     Link { connection: Connection, opener: usize },
     /// Another node asks for a link to be relayed.
     Relay(TcpStream),
+    /// A member asks this gateway about its clients.
+    Survey(survey::Asked),
     /// Send this lane of a replication stream.
     Replicate(Arc<ReplicationStream>),
     /// Run this task for the program that embeds the node.
@@ -145,6 +148,7 @@ pub(crate) async fn work(
                 drop(spawn_local(data::accept_shared(Rc::clone(worker), connection, opener)))
             }
             Job::Relay(stream) => drop(spawn_local(relay::serve(Arc::clone(&worker.state), stream))),
+            Job::Survey(asked) => drop(spawn_local(asked.answer(Rc::clone(worker)))),
             Job::Task(task) => drop(spawn_local(task)),
             Job::Replicate(stream) => drop(spawn_local(sender::run(Rc::clone(worker), stream))),
         }

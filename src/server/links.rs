@@ -3,7 +3,8 @@
 //! A link stays on one worker.
 
 use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, aware, gathering, load, monitor, settings, subscriptions, survey};
+use crate::broadcast::{awaited, aware, gathering, load, monitor, settings, subscriptions, survey, uplink};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{self, Bundle, Frame, Handler, Link, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::cluster::recovery;
@@ -48,6 +49,8 @@ pub(crate) async fn receive(
         return;
     }
     match read_worker(&worker.state, &mut connection).await {
+        // Most gateways have one worker, and must not all meet this node's first.
+        Ok(Some(opener)) if is_gateway(peer.node) => jobs.hand_out(Job::Link { connection, opener }),
         Ok(Some(opener)) => jobs.give(opener, Job::Link { connection, opener }),
         Ok(None) => worker.serve_link(accept(&worker.state, connection, Purpose::Data)),
         Err(why) => tracing::debug!("a link from {from} has ended at its start: {why}"),
@@ -90,6 +93,7 @@ impl Handler for Receiver {
             kind::DEMAND => gathering::learn(&self.worker.state, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
             kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
+            kind::UPLINK => uplink::relay(&self.worker.state, sender, &frame),
             kind::SURVEY => {
                 spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }

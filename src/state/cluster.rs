@@ -15,16 +15,19 @@ pub mod contact;
 pub(crate) mod cut_off;
 pub(crate) mod dialing;
 pub(crate) mod disk;
+pub(crate) mod gateways;
 pub(crate) mod gathering;
 pub(crate) mod key_counts;
 mod lease;
 pub(crate) mod load;
 mod losses;
 mod map;
+pub(crate) mod nearby;
 mod proposals;
 pub(crate) mod protection;
 pub(crate) mod sealed;
 pub(crate) mod sentinel;
+mod sponsor;
 pub mod syncs;
 mod traffic;
 pub(crate) mod unknown;
@@ -110,6 +113,12 @@ pub struct Cluster {
     pub(crate) users: users::Knowledge,
     /// What other members have told this one while it loads its files.
     pub(crate) borrowed: borrowed::Borrowed,
+    /// The gateways that have reached this member.
+    pub(crate) gateways: gateways::Gateways,
+    /// The member that this gateway follows.
+    pub(crate) sponsor: sponsor::Sponsor,
+    /// Set at a gateway that has a zone.
+    pub(crate) nearby: std::sync::OnceLock<nearby::Nearby>,
     /// Whether this node founded the cluster and has yet to publish its own settings.
     founded: AtomicBool,
     /// The leader, as far as this node knows; 0 if it knows of none.

@@ -156,10 +156,15 @@ pub struct State {
     leaving: EventCount,
 }
 
+/// The most databases that a gateway follows its cluster to, unless its own `databases` is higher.
+const GATEWAY_DATABASES: usize = 16_384;
+
 impl State {
     /// The state of a node that is starting, with this number of workers and these commands.
     pub fn new(config: Config, workers: usize, catalogue: acl::catalogue::Catalogue) -> State {
-        let databases = config.size(id::DATABASES);
+        // A gateway takes the number from its cluster, and databases without keys cost it nothing.
+        let databases =
+            config.size(id::DATABASES).max(if config.flag(id::GATEWAY) { GATEWAY_DATABASES } else { 0 });
         let commands = catalogue.len();
         let acl = acl::Acl::new(catalogue, config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels")
             .for_workers(workers);
@@ -172,6 +177,7 @@ impl State {
         log.configure(&config);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let keyspace = keyspace::Keyspace::for_workers(databases, workers);
+        keyspace.limit_databases(config.size(id::DATABASES));
         keyspace.begin_with(keyspace::partition::Unsharded(config.unsharded()));
         let switches = || config.switches.clone();
         config.switches.set(Features::RENAMES, !config.renamed().is_empty());
@@ -245,6 +251,12 @@ impl State {
         self.cluster.turn_on(me);
         self.cluster.learn_settings();
         self.doubt_sessions();
+    }
+
+    /// Makes this node serve no partition. One without a role counts as served here.
+    pub(crate) fn give_up_partitions(&self) {
+        let none = || Box::new(replication::Replication::new(replication::Role::None, 0));
+        self.keyspace.each(|_, partition| partition.replication = Some(none()));
     }
 
     /// Whether changes may have to be written as effects: for replicas, the log or followers.

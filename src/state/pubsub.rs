@@ -12,15 +12,18 @@
 //! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
 //! | `outbox.rs` | keeps them for a node until it has them |
 //! | `neighbour.rs`, `upkeep.rs` | take in what a node sends, and give up one that is gone |
+//! | `listing.rs`, `relay.rs` | make gateways neighbours of the members, and pass on what gateways publish |
 //! | `order.rs`, `delivery.rs` | put notices in order, and close the subscribers that may have missed one |
 
 pub(crate) mod audience;
 pub(crate) mod census;
 mod delivery;
+mod listing;
 pub(crate) mod neighbour;
 pub mod notice;
 mod order;
 pub(crate) mod outbox;
+mod relay;
 pub mod remote_subscribers;
 pub mod tracking;
 pub(crate) mod upkeep;

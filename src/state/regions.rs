@@ -53,6 +53,8 @@ pub(crate) enum Order {
     List(Done<Vec<Listed>>),
     /// Find out whether this candidate should be a region.
     Try(usize, Vec<u8>),
+    /// Estimate the requests for the keys of a gateway's candidate.
+    Count(usize, Vec<u8>, Done<u64>),
     /// Let flushes go on once the table with this revision has been replaced.
     ReleaseFlushes(u64),
 }

@@ -196,8 +196,8 @@ impl Announcing {
     pub(super) fn tell(self, state: &State, id: TransactionId, partition: &mut Partition) {
         let Announcement { client, is_held, nodes, messages } = *self.announcement;
         let Some(replication) = &mut partition.replication else { return };
-        for outbox in nodes.iter().filter_map(|node| state.outbox_of(*node)) {
-            replication.draft(state).targets.add(&outbox);
+        for outbox in state.outboxes_of(&nodes).iter() {
+            replication.draft(state).targets.add(outbox);
         }
         if let Some(notice) = replication.notice() {
             notice.publisher = Some(Publisher { node: id.node, client, generation: 0 });

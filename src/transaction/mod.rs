@@ -30,8 +30,10 @@ pub(crate) use attempt::{Failure, Refiled, refile};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::acl::User;
+use crate::state::pubsub::census::Query;
 use crate::state::transaction::{Answer, Ask};
 use crate::worker::Worker;
+use serde_bytes::ByteBuf;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -92,6 +94,31 @@ pub(crate) async fn ask_primary(net: &Net, partition: u8, message: Ask) -> Answe
         return Answer::Elsewhere;
     };
     within(net, ANSWER_TIMEOUT, ask(net, node, message)).await.unwrap_or(Answer::Unknown)
+}
+
+/// Asks any other member something that may be asked again, until one answers; `None` if none does in time.
+pub(crate) async fn ask_any_member(net: &Net, message: Ask) -> Option<Answer> {
+    let mut retries = outcome::Retries::default();
+    loop {
+        if let Some(node) = net.worker().state.cluster.any_member() {
+            match net.send(node, message.clone()).await {
+                Answer::Busy | Answer::Elsewhere | Answer::Unknown => {}
+                answer => return Some(answer),
+            }
+        }
+        if !retries.again(net).await {
+            return None;
+        }
+    }
+}
+
+/// The replies to these `queries`, for a node that does not know all subscriptions.
+pub(crate) async fn census(net: &Net, queries: Vec<Query>) -> Option<Vec<ByteBuf>> {
+    let count = queries.len();
+    match ask_any_member(net, Ask::Census(queries)).await? {
+        Answer::Replies(replies) if replies.len() == count => Some(replies),
+        _ => None,
+    }
 }
 
 /// Runs `task` in the background, but begins it now: its messages then precede those of the client's next request.

@@ -32,10 +32,14 @@ use super::{Net, delegate, within};
 use crate::process::until_due_at;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
+use crate::state::pubsub::census::{Census, Query};
+use crate::state::regions::Order;
 use crate::state::replication::{Haste, Waits};
+use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
 use crate::state::{State, unix_ms};
 use crate::upgrade;
+use shoal_protocol::resp::Output;
 use std::future::poll_fn;
 use std::time::Duration;
 
@@ -69,9 +73,18 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         }
         Ask::AwaitDisk => finish::await_disk(net).await,
         Ask::ForgetAll(decisions) => finish::forget(net, decisions).await,
-        Ask::IsRunning(id) if !cluster.coordinated.is_running(id.number) => Answer::Aborted,
-        Ask::IsRunning(_) if state.scripts.is_busy() => Answer::Slow,
-        Ask::IsRunning(_) => Answer::Done,
+        Ask::IsRunning(id) => is_running(state, id.number),
+        Ask::Census(queries) => census(state, &queries),
+        Ask::Trial(db, prefix) => {
+            let (done, counted) = tokio::sync::oneshot::channel();
+            state.regions.orders.send(Order::Count(
+                db,
+                prefix,
+                Box::new(|requests| drop(done.send(requests))),
+            ));
+            let Ok(Ok(requests)) = counted.await else { return Answer::Busy };
+            Answer::Measured(Usage { requests, ..Usage::default() })
+        }
         Ask::Look { partition, db, keys } => watch::look(net, partition, db, &keys).await,
         Ask::Finish { id, partitions, commit: true } => {
             Box::pin(two_phase::apply(net, id, partitions.into_iter().collect())).await
@@ -106,6 +119,27 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         }
         Ask::Unused0 | Ask::Unused1 | Ask::Unused3 | Ask::Unused6 | Ask::Unused8 => Answer::Refused,
     }
+}
+
+/// What this node says of the transaction with this `number`, which it has coordinated.
+pub(crate) fn is_running(state: &State, number: u64) -> Answer {
+    match state.cluster.coordinated.is_running(number) {
+        false => Answer::Aborted,
+        true if state.scripts.is_busy() => Answer::Slow,
+        true => Answer::Done,
+    }
+}
+
+fn census(state: &State, queries: &[Query]) -> Answer {
+    if !state.may_relay() || !state.is_in_touch() {
+        return Answer::Busy;
+    }
+    let (census, mut out) = (Census::of_cluster(state), Output::default());
+    let reply = |query| {
+        census.answer(query, &mut out);
+        out.take_bytes().into()
+    };
+    Answer::Replies(queries.iter().map(reply).collect())
 }
 
 /// Locks `partitions`. The caller must unlock them before it waits for anything.

@@ -20,9 +20,11 @@ use crate::engine::{error, run};
 use crate::script::stateful::Stateful;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::pubsub::census::Query;
 use crate::state::scripts::Machines;
 use crate::state::transaction::Expect;
 use crate::worker::{Buffers, on_stack};
+use serde_bytes::ByteBuf;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -300,6 +302,11 @@ impl Remote for Scripted {
             }
         };
         self.wait(suspend, reply)
+    }
+
+    fn census(&self, queries: Vec<Query>, suspend: &dyn Fn()) -> Result<Vec<ByteBuf>, Ended> {
+        let net = Rc::clone(self.attempt.borrow().net());
+        self.wait(suspend, async { super::census(&net, queries).await.ok_or(Abort::Unserved) })
     }
 
     fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended> {

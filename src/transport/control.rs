@@ -6,6 +6,7 @@ mod paced;
 
 use super::{HANDSHAKE_TIMEOUT, Purpose, connect, time_for_attempts};
 use crate::cluster::consensus;
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{CLONED, CallError, Frame, Link, LinkError, Peer, Sender, Tls, Wire};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::cluster::recovery::EXPELLED;
@@ -31,7 +32,7 @@ const NODES_MAX: u64 = 1 << 20;
 pub(crate) enum Incoming {
     /// A request from another node; the answer goes to this sender.
     Asked(Sender, Frame),
-    /// The last link with this node was closed by its process.
+    /// The last link with this node was closed by its process, or has ended in any way if it is a gateway.
     Gone(NodeId),
 }
 
@@ -59,9 +60,14 @@ impl ControlLinks {
         (ControlLinks { state, links: Arc::default(), incoming, open: Arc::default() }, came)
     }
 
-    /// The processes with which a link is open, whichever side opened it.
+    /// The processes with which a link is open, whichever side opened it. Gateways do not count.
     pub(crate) fn peers(&self) -> Vec<Peer> {
-        self.open.lock().values().flatten().map(|link| *link.peer()).collect()
+        let open = self.open.lock();
+        open.iter()
+            .filter(|(node, _)| !is_gateway(**node))
+            .flat_map(|(_, links)| links)
+            .map(|link| *link.peer())
+            .collect()
     }
 
     /// Whether the last connection to `member` was refused, or another node has taken it. Mostly its process has ended, but a
@@ -222,6 +228,8 @@ impl ControlLinks {
         left.retain(|other| !other.is_same(&sender));
         if !left.is_empty() {
             open.insert(node, left);
+        } else if is_gateway(node) {
+            let _ = self.incoming.send(Incoming::Gone(node));
         } else if matches!(*end, LinkError::Ended) {
             let cluster = &self.state.cluster;
             cluster.contact.failed(node, "its process has ended its links".into(), cluster.now_ns());

@@ -9,8 +9,9 @@
 //! link may be used. Subscriptions and monitors have links of their own, which name no worker.
 
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay, time_for_attempts};
+use crate::cluster::gateways::{Token, is_gateway};
 use crate::cluster::joining::address_of;
-use crate::cluster::link::{CallError, Connection, Link, LinkError, Sender};
+use crate::cluster::link::{CallError, Connection, Identity, Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::state::State;
 use crate::transport;
@@ -63,6 +64,8 @@ pub mod kind {
     pub const SYNC_LOG: u8 = 0x64;
     /// Subscriptions, messages and invalidations; answered once they are taken in. See `broadcast/subscriptions.rs`.
     pub const NOTICES: u8 = 0xd0;
+    /// Releases for the receiver to pass on; answered once the subscribers' nodes have them. See `broadcast/uplink.rs`.
+    pub(crate) const UPLINK: u8 = 0xd1;
     /// Answered once the settings of the given version of the map are applied.
     pub const SETTLED: u8 = 0x45;
     /// Asks the primary to evict this many bytes of what the sender holds copies of, as the sender is out of
@@ -250,11 +253,11 @@ pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection
     let (state, node) = (&worker.state, connection.peer.node);
     // Both sides may be opening a link, and that of the lower node wins. The other one has it before its own is accepted.
     // And the lower node begins to open none until this one is on offer.
-    let connecting = Rc::clone(worker.connecting.borrow_mut().entry(node).or_default());
-    let _alone = if state.cluster.me() < node && opener == worker.index {
-        Some(connecting.lock().await)
-    } else {
-        None
+    let is_mutual = opener == worker.index && !is_gateway(node);
+    let connecting = is_mutual.then(|| Rc::clone(worker.connecting.borrow_mut().entry(node).or_default()));
+    let _alone = match &connecting {
+        Some(connecting) if state.cluster.me() < node => Some(connecting.lock().await),
+        _ => None,
     };
     let accepting = async {
         connection.wire.adopt()?;
@@ -266,8 +269,11 @@ pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection
     }
     let mut link = transport::accept(state, connection, Purpose::Data);
     link.share();
-    spawn_local(relay::report_stalls(Arc::clone(state), node, link.name(), link.steering()));
-    if opener == worker.index {
+    // A gateway accepts no connection, and asks more often than it is asked.
+    if !is_gateway(node) {
+        spawn_local(relay::report_stalls(Arc::clone(state), node, link.name(), link.steering()));
+    }
+    if is_mutual {
         worker.offered_links.borrow_mut().insert(node, link.sender());
     }
     worker.serve_link(link);
@@ -279,11 +285,6 @@ pub(crate) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
         // A link that accepts nothing is about to end, and so is everything that was asked over it.
         let _ = sender.try_send(kind, payload);
     }
-}
-
-/// Ready once `node` is known to serve nothing.
-pub(crate) async fn serves_no_more(worker: &Worker, node: NodeId) {
-    until(worker, |map| !map.serves(node)).await;
 }
 
 /// Ready once `node` counts as down.
@@ -308,6 +309,12 @@ pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
     try_connect(worker, node, false).await.ok()
 }
 
+/// [`connect`] for a gateway's subscriptions. Its `token` stands for its process, as members begin anew with each listing.
+pub(crate) async fn connect_listed(state: &Arc<State>, node: NodeId, token: Token) -> Option<Link> {
+    let identity = Identity { incarnation: token, ..state.cluster.identity()? };
+    connect_as(state, &identity, &address_of(&state.cluster.map(), node)?, node, None).await.ok()
+}
+
 /// Opens a link to `node`: the one that `is_shared` by all that this worker sends there, or another one.
 async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<Link, LinkError> {
     let Some(address) = address_of(&worker.state.cluster.map(), node) else {
@@ -329,12 +336,22 @@ pub(crate) async fn connect_to(
     let Some(identity) = state.cluster.identity() else {
         return Err(LinkError::Io(ErrorKind::AddrNotAvailable.into()));
     };
+    connect_as(state, &identity, address, node, worker).await
+}
+
+async fn connect_as(
+    state: &Arc<State>,
+    identity: &Identity,
+    address: &str,
+    node: NodeId,
+    worker: Option<u16>,
+) -> Result<Link, LinkError> {
     let connecting = async {
-        let connection = transport::reach(state, address, node, Purpose::Data, &identity).await?;
+        let connection = transport::reach(state, address, node, Purpose::Data, identity).await?;
         begin_link(state, connection, worker).await
     };
     let connected =
-        timeout(time_for_attempts(state, &identity, Some(node), CONNECT_TIMEOUT), connecting).await;
+        timeout(time_for_attempts(state, identity, Some(node), CONNECT_TIMEOUT), connecting).await;
     connected
         .map_err(|_| LinkError::Timeout)?
         .inspect_err(|why| tracing::debug!("no link to {address}: {why}"))

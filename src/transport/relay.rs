@@ -10,6 +10,7 @@
 
 use super::attempts::{Attempts, other_tls};
 use super::{Begin, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, log_refused_link};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::joining::address_of;
 use crate::cluster::link::{Connection, Identity, LinkError, Route, Steering, Wire};
 use crate::cluster::metadata::NodeId;
@@ -187,6 +188,7 @@ pub(crate) async fn serve(state: Arc<State>, stream: std::net::TcpStream) {
     let mut asking = match transport::admit(&state, stream, false).await {
         // Who has yet to join has no business here.
         Ok(Connection { wire, peer, .. }) if state.cluster.map().members.contains_key(&peer.node) => wire,
+        Ok(Connection { wire, peer, .. }) if is_gateway(peer.node) && peer.cluster != 0 => wire,
         Ok(_) => return,
         Err(error) => return log_refused_link(&state, from, &error),
     };

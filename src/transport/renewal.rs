@@ -4,6 +4,7 @@
 //! notices. Either node ends a link whose terms it has not accepted for some time.
 
 use super::{CONNECT_TIMEOUT, relay, time_for_attempts};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Route;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
@@ -87,12 +88,13 @@ async fn keep_mark(state: &State) {
     let (cluster, mut was_exposed) = (&state.cluster, false);
     loop {
         sleep(until_due(INTERVAL)).await;
-        if !cluster.is_on() || !cluster.has_lease() {
+        if !cluster.is_on() || cluster.is_gateway() || !cluster.has_lease() {
             continue;
         }
         let (map, me, wants_tls) = (cluster.map(), cluster.me(), state.config.flag(id::TLS_CLUSTER));
+        let with_members = cluster.protection.links().into_iter().filter(|link| !is_gateway(link.node()));
         let (encrypted, plain): (Vec<_>, Vec<_>) =
-            cluster.protection.links().into_iter().partition(|link| link.steering.terms().is_encrypted);
+            with_members.partition(|link| link.steering.terms().is_encrypted);
         let has_plain = !plain.is_empty();
         match (std::mem::replace(&mut was_exposed, wants_tls && has_plain), has_plain) {
             (false, true) if wants_tls => tracing::warn!(

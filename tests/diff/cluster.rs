@@ -31,6 +31,7 @@ pub struct Servers {
     against: Reference,
     reference: Server,
     single: Server,
+    /// Three nodes and a gateway.
     nodes: Vec<Server>,
     /// Number of sequences played so far. It makes each script a new one, of which no node knows that it strays.
     plays: Cell<u64>,
@@ -115,7 +116,9 @@ impl Servers {
     /// Starts a single node and a cluster.
     pub fn start(against: Reference, reference: Server, binary: &Path) -> io::Result<Servers> {
         let single = Server::shoal(binary, &["--workers", "2"])?;
-        let nodes = three_nodes(binary)?;
+        let mut nodes = three_nodes(binary)?;
+        let seed = nodes[0].resp_addr().to_string();
+        nodes.push(Server::shoal(binary, &["--gateway", "yes", "--join", &seed])?);
         nodes.iter().chain([&reference, &single]).try_for_each(tune)?;
         Ok(Servers { against, reference, single, nodes, plays: Cell::new(0) })
     }
@@ -149,6 +152,8 @@ impl Servers {
             exchange(client, &["FLUSHALL", "SCRIPT FLUSH"].map(Request::of))?;
         }
         let mark = format!(" -- {}", self.plays.replace(self.plays.get() + 1));
+        // With RESP3, the gateway takes the place of the last node.
+        let entries = [0, 1, 2 + usize::from(resp == 3)];
         let mut judge =
             Judge { against: self.against, sent: transcript(blocks).to_lowercase(), shared: None };
         for (at, block) in blocks.iter().enumerate() {
@@ -156,7 +161,7 @@ impl Servers {
             for script in requests.iter_mut().filter(|request| request.words[0] == b"EVAL") {
                 script.words[1].extend(mark.as_bytes());
             }
-            if let Some(found) = judge.compare(&mut clients[block.node], &requests, at)? {
+            if let Some(found) = judge.compare(&mut clients[entries[block.node]], &requests, at)? {
                 return Ok(Some(found));
             }
         }

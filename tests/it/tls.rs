@@ -436,6 +436,10 @@ fn a_cluster_speaks_tls_among_its_nodes() {
         assert!(told.contains(&port.to_string()), "{port} in {told}");
     }
 
+    let gateway =
+        harness::node(&[&["--gateway", "yes", "--join", &seed, "--tls-cluster", "yes"], &files[..]].concat());
+    assert_eq!(gateway.connect().line("MGET k1 k2").expect("a reply").to_string(), "[\"1\" \"2\"]");
+
     let plain = harness::node(&["--join", &format!("{seed}@{}", ports[0].1)]);
     eventually("it says why", || {
         let status = plain.connect().line("CLUSTER STATUS").expect("a reply").to_string();

@@ -66,6 +66,7 @@ fn of_lone_node(state: &State) -> Value {
             "catching_up": null,
             "waited_for": null,
         }],
+        "gateways": [],
         "partitions": vec![partition; PARTITIONS],
     })
 }
@@ -93,6 +94,7 @@ fn of_cluster(state: &State) -> Value {
         "failovers": cluster.failovers(),
         "full_syncs": by_cause(progress.full_syncs),
         "nodes": members.iter().map(|member| node(state, &health, &doubted, &progress, member)).collect::<Vec<_>>(),
+        "gateways": cluster.gateways.profiles(cluster.now_ns()),
         "partitions": map.partitions.iter().map(partition).collect::<Vec<_>>(),
     })
 }

@@ -37,6 +37,10 @@ pub(super) const KNOWN_NODES: Metric = ("redis_cluster_known_nodes", "Members of
 pub(super) const NODES_UP: Metric = ("shoal_cluster_nodes_up", "Members that run.");
 pub(super) const VOTERS: Metric = ("shoal_cluster_voters", "Members that vote.");
 pub(super) const VOTERS_UP: Metric = ("shoal_cluster_voters_up", "Voters that run.");
+pub(super) const GATEWAYS: Metric = ("shoal_cluster_gateways", "Gateways that are connected.");
+pub(super) const IS_GATEWAY: Metric = ("shoal_gateway", "Whether this is a gateway, and no member.");
+pub(super) const GATEWAY_CLIENTS: Metric =
+    ("shoal_gateway_clients", "Clients of a gateway, as it has told this node.");
 pub(super) const LEADER: Metric = ("shoal_cluster_leader", "Whether this node leads the cluster.");
 pub(super) const COPIES: Metric = ("shoal_cluster_copies", "Copies that each partition should have.");
 pub(super) const PARTITIONS_SERVED: Metric = ("shoal_partitions_served", "Partitions that this node serves.");

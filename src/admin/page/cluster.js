@@ -1,5 +1,5 @@
-// The nodes, the map of partitions, and the regions.
-import { button, bytes, coloured, count, el, fold, gauge, plural, show, span, table } from "./dom.js";
+// The nodes, the gateways, the map of partitions, and the regions.
+import { $, button, bytes, coloured, count, el, fold, gauge, plural, show, span, table } from "./dom.js";
 import { toneOf } from "./stats.js";
 
 const SLOTS_PER_PARTITION = 64;
@@ -82,6 +82,18 @@ function actionFor({ state, address, id }, may) {
   if (!may.drain) return false;
   if (state === "up") return button("Drain", "drain", address);
   return state.startsWith("drain") && button("Undrain", "undrain", address);
+}
+
+export function showGateways({ gateways }) {
+  const columns = [
+    ["Gateway", ({ address, zone }) => el("span", el("span.name", address), el("small", zone && `zone ${zone}`))],
+    ["Version", ({ version }) => version],
+    ["Memory", ({ used_bytes: used }) => bytes(used), "number"],
+    ["Clients", ({ clients }) => count(clients), "number"],
+    ["Traffic", ({ requests_per_s: requests }) => `${count(requests)} req/s`, "number"],
+  ];
+  $("#gateways").hidden = gateways.length === 0;
+  show("gateways", table(columns, gateways));
 }
 
 export function showPartitions({ nodes, partitions, copies: wanted }) {

@@ -2,7 +2,7 @@
 import { act, ask, DENIED, repeat, sleep, toast, withQuery } from "./api.js";
 import { offerDatabases, suggestDatabase } from "./browser.js";
 import { showClients, wantedClients } from "./clients.js";
-import { showNodes, showPartitions, showRegions } from "./cluster.js";
+import { showGateways, showNodes, showPartitions, showRegions } from "./cluster.js";
 import { $, clock, note, plural, show, sum } from "./dom.js";
 import { addPoints, newerPoints, showEvents } from "./history.js";
 import { searchBigKeys, showHotKeys, showLocks, showSlowCommands } from "./keys.js";
@@ -74,6 +74,7 @@ function useCluster(answer) {
   $("#rebalance").hidden = !may.rebalance || !cluster.id;
   showVerdict("safe", isSafe(cluster, stats, recent));
   showNodes(cluster, stats, may);
+  showGateways(cluster);
   showPartitions(cluster);
 }
 

@@ -183,6 +183,7 @@ pub(super) fn recover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if !cx.state.cluster.is_on() {
         return Err(IS_ALONE);
     }
+    super::must_be_member(cx.state)?;
     if args.len() == 2 {
         return Err(CmdError::new(
             "ERR this gives up all nodes that cannot be reached, and what only they have. Make sure that they are gone \

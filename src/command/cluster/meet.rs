@@ -15,6 +15,7 @@ pub(super) fn meet(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 5 {
         return Err(error::wrong_arity(cx.command.name));
     }
+    super::must_be_member(cx.state)?;
     let number = |which: &str, arg: &[u8]| {
         parse::int(arg)
             .map_err(|_| CmdError::quoting(&[b"ERR Invalid ", which.as_bytes(), b" port specified: ", arg]))

@@ -15,6 +15,10 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     if !cluster.is_on() {
         return Err("alone: no other node has its keys".into());
     }
+    // Its own clients lose their server, but the cluster loses nothing.
+    if cluster.is_gateway() {
+        return Ok(());
+    }
     let (health, me) = (Health::of(cluster), cluster.me());
     let map = &*health.map;
     if let count @ 1.. = health.unserved() {

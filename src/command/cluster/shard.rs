@@ -30,7 +30,10 @@ pub(crate) fn least_offset(cx: &Cx) -> u64 {
 
 fn is_wanted(cx: &Cx) -> bool {
     // Redirections would contradict the map.
-    cx.state.cluster.is_on() && !redirects(cx.state) && cx.state.config.choice(id::CLUSTER_MAP) == "one-shard"
+    cx.state.cluster.is_on()
+        && !cx.state.cluster.is_gateway()
+        && !redirects(cx.state)
+        && cx.state.config.choice(id::CLUSTER_MAP) == "one-shard"
 }
 
 /// The node that the sentinels would name to the client: all nodes agree on it, and hosts are spread.

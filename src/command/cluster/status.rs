@@ -35,6 +35,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         text += &super::import::status(cx.state);
         super::load::describe_alone(cx, &mut text);
         super::disks::describe_alone(cx, now_s, &mut text);
+        super::verdict::append(cx.state, None, &mut text);
         cx.out.verbatim(*b"txt", text.as_bytes());
         return Ok(());
     }
@@ -46,7 +47,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         text +=
             &format!("cluster {:016x}, version {} of its map, led by {leader}; ", map.cluster, map.version);
     }
-    text += &format!("this is node {me:016x}");
+    text += &format!("this is {} {me:016x}", if cluster.is_gateway() { "gateway" } else { "node" });
     if cluster.has_lease() {
         text += &format!(", whose lease lasts {} ms", cluster.lease_left_ms());
     }
@@ -80,7 +81,9 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         text += &super::import::status(cx.state);
         super::load::describe(cx.state, &health, &mut text);
         super::disks::describe(cx.state, &health, now_s, &mut text);
+        super::gateways::describe(cluster, &mut text);
     }
+    super::verdict::append(cx.state, Some(&health), &mut text);
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }

@@ -121,7 +121,7 @@ impl View {
         let (host, port) = own_address(cx);
         let cluster = &cx.state.cluster;
         let (map, me, is_leased) = (cluster.map(), cluster.me(), cluster.has_lease());
-        // The node is standalone or has not joined its cluster yet.
+        // The node is standalone, has not joined its cluster yet, or is a gateway. Clients of that must not go round it.
         if !map.members.contains_key(&me) {
             let place = Place {
                 id: me,
@@ -135,7 +135,9 @@ impl View {
                 is_doubted: false,
             };
             let all = Range { first: 0, last: SLOTS - 1, epoch: 1, holders: vec![me] };
-            let ranges = if cluster.is_on() { Vec::new() } else { vec![all] };
+            let ranges = if cluster.is_on() && !cluster.is_gateway() { Vec::new() } else { vec![all] };
+            // A gateway's clients have no other node to go to, so a short lapse of its lease is none of their business.
+            let is_leased = if cluster.is_gateway() { !cx.state.is_cut_off() } else { is_leased };
             return View { me, places: vec![place], ranges, is_leased: is_leased || !cluster.is_on() };
         }
         let doubted = cluster.doubted();

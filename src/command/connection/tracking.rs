@@ -138,7 +138,10 @@ fn start(
 /// Makes `tracker` that of a connection.
 pub(crate) fn begin(state: &State, client: &mut Client, tracker: Arc<Tracker>) {
     state.tracking.start(&tracker);
-    if tracker.mode == Mode::Broadcast {
+    // A gateway that becomes listed invalidates all that was read before.
+    let is_unlisted = state.want_listing();
+    client.pipeline.ends_batch |= is_unlisted;
+    if tracker.mode == Mode::Broadcast || is_unlisted {
         client.note_interest(state, Interest::More);
     }
     client.tracking = Some(tracking::Tracked { tracker, caching: false });

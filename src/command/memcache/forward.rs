@@ -30,7 +30,11 @@ pub(super) fn text(
     raw: &[u8],
     progress: &Progress,
 ) -> Option<Flow> {
-    if !context.state.cluster.is_on() || context.client.is_peer() {
+    if !context.state.cluster.is_on() {
+        return None;
+    }
+    context.client.request.item_read = item_read(request);
+    if context.client.is_peer() {
         return None;
     }
     if tells_of_use(request) && awaits_report(context, request) {
@@ -39,7 +43,6 @@ pub(super) fn text(
     if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context, raw) {
         return Some(Flow::Contended);
     }
-    context.client.request.item_read = item_read(request);
     route(context, request, raw, progress.answered()).then_some(Flow::Next)
 }
 
@@ -107,7 +110,7 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
 /// Forwards a request of the binary protocol, like [`text`].
 #[inline]
 pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
-    context.state.cluster.is_on() && !context.client.is_peer() && route_binary(context, frame, raw)
+    context.state.cluster.is_on() && route_binary(context, frame, raw)
 }
 
 #[cold]
@@ -115,6 +118,7 @@ fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool
     let is_read = matches!(frame.request, binary::Request::Get { .. });
     context.client.request.item_read = is_read.then_some(ItemRead::Version);
     match (&frame.request, frame.request.key()) {
+        _ if context.client.is_peer() => false,
         (_, Some(key)) => one(context, key, raw, super::binary::writes(&frame.request)),
         (binary::Request::TooLarge { key, evict: true }, None) => {
             let gone = remove(context, key);
@@ -156,7 +160,8 @@ fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bo
     let elsewhere = wave > 0 || !is_served(context, partition, key) || is_worth_staging(raw.len());
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
-        push(context, smallvec![part], Merge::Only, wave);
+        let may_read_copy = leased::may_ask_copy(context) && context.client.request.item_read.is_some();
+        push(context, smallvec![part], Merge::Only, wave).may_read_copy = may_read_copy;
     } else if writes {
         waves::items::note_own_change(context, raw, partition);
     }

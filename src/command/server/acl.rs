@@ -8,7 +8,7 @@ use super::container;
 use super::introspect::CATEGORY_NAMES;
 use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
-use crate::config::{Caller, UserLine, acl_file, id};
+use crate::config::{Caller, UserLine, acl_file, id, odd_space};
 use crate::engine::admit::{permission, users};
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
@@ -152,7 +152,11 @@ pub fn load_users(state: &State) -> Result<(), Error> {
         let Some((name, words)) = line.split_first() else { continue };
         let shown = String::from_utf8_lossy(name);
         let refused = |what: &str| {
-            Err(Error::Conflict(format!("error in the declaration of the user '{shown}': {what}")))
+            // Such a character may have joined a password to the name or the rule that would be shown.
+            Err(Error::Conflict(match odd_space(&line.join(&b' ')) {
+                Some(odd) => format!("error in the declaration of user number {}: {odd}", seen.len() + 1),
+                None => format!("error in the declaration of the user '{shown}': {what}"),
+            }))
         };
         if has_blanks(name) {
             return refused("names of users cannot contain blanks");
@@ -160,7 +164,6 @@ pub fn load_users(state: &State) -> Result<(), Error> {
         if seen.contains(&&**name) {
             return refused("Duplicate user found. A user can only be defined once in config files");
         }
-        seen.push(name);
         match state.acl.define_user(name, words.iter().map(Vec::as_slice), all_channels(state)) {
             Ok(user) if !user.rules().enabled => {
                 tracing::info!("the user '{shown}' is disabled: there is no 'on' among its rules");
@@ -173,6 +176,7 @@ pub fn load_users(state: &State) -> Result<(), Error> {
             Err(SetError::Rule(_, why)) => return refused(why.text()),
             Err(SetError::OpenSelector(_)) => return refused("a parenthesis is not closed"),
         }
+        seen.push(name);
     }
     Ok(())
 }
@@ -615,8 +619,13 @@ fn parse_file(state: &State, text: &[u8]) -> Result<BTreeMap<Box<[u8]>, Rules>, 
     let mut users: BTreeMap<Box<[u8]>, Rules> = BTreeMap::new();
     let mut errors = String::new();
     for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let mut wrong = |what: String| errors.push_str(&what);
-        let place = format!("{file}:{}", number + 1);
+        let (place, odd, start) = (format!("{file}:{}", number + 1), odd_space(line), errors.len());
+        let mut wrong = |what: String| match &odd {
+            None => errors.push_str(&what),
+            // It may have joined a password to the word that would be shown.
+            Some(odd) if errors.len() == start => errors.push_str(&format!("{place}: {odd}. ")),
+            Some(_) => {}
+        };
         let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         // Later in a line, `#` begins the digest of a password.
         let Some(first) = words.next().filter(|first| !first.starts_with(b"#")) else { continue };
@@ -655,6 +664,9 @@ fn parse_file(state: &State, text: &[u8]) -> Result<BTreeMap<Box<[u8]>, Rules>, 
                     }
                 }
             }
+        }
+        if let Some(odd) = odd.filter(|_| errors.len() == start) {
+            tracing::warn!("{place}: {odd}");
         }
         users.insert(name.into(), rules);
     }

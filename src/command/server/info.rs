@@ -554,6 +554,8 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
         "shoal_cluster_leader",
         health.leader.map_or_else(String::new, crate::command::cluster::view::name_of),
     );
+    line(text, "shoal_gateway", u8::from(cluster.is_gateway()));
+    line(text, "shoal_cluster_gateways", cluster.gateway_count());
     line(text, "shoal_lease_time_ms", crate::cluster::lease::bound_ms(map));
     line(text, "shoal_lease_left_ms", cluster.lease_left_ms());
     line(text, "shoal_without_lease_ms", cluster.unleased_ms().unwrap_or(0));

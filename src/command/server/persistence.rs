@@ -98,6 +98,7 @@ fn bgsave(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// BGREWRITEAOF
 fn bgrewriteaof(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    crate::command::cluster::must_be_member(cx.state)?;
     if !cx.state.log.rewrite() {
         return Err(CmdError::new("ERR Background append only file rewriting already in progress"));
     }

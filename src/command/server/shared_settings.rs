@@ -181,8 +181,8 @@ fn adopt_databases(state: &State, value: &[u8]) {
         return;
     }
     state.keyspace.limit_databases(count);
-    if count == own {
-        return tracing::info!("databases is now {own} in all of the cluster");
+    if count == own || state.cluster.is_gateway() {
+        return tracing::info!("databases is now {count} in all of the cluster");
     }
     tracing::info!("databases is {count} until all nodes have started with {own}");
     // They have selected their database before this node knew its cluster.

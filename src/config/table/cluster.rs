@@ -10,7 +10,8 @@ pub(super) const CLUSTER: Group = Group {
             "join",
             Kind::Words(value::peers),
             "",
-            "Client addresses (host:port) of members to join at start; one that answers is enough. All \
+            "Client addresses (host:port) of members to join at start, separated by spaces or commas, or on several \
+             lines of one file; one that answers is enough. All \
              nodes may have the same list, including their own address: if all on it wait for a cluster, \
              they found one together. Give host:port@cluster-port if that is not port + 10000 \
              and the member has another requirepass.",
@@ -89,6 +90,14 @@ pub(super) const CLUSTER: Group = Group {
         )
         .change(Mutability::Startup),
         row("witness", BOOL, "no", "Vote in the cluster, but hold no data.").change(Mutability::Startup),
+        row(
+            "gateway",
+            BOOL,
+            "no",
+            "Serve clients for the cluster that join names, beside their application, without being a member: with no data, \
+             vote or file. It has one worker unless workers is set.",
+        )
+        .change(Mutability::Startup),
         row(
             "redirect",
             Kind::Enum(&["forward", "moved"]),

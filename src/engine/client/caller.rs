@@ -37,6 +37,8 @@ pub struct Peer {
     pub(crate) lacks_script: bool,
     /// Whether its messages wait for a release: see `settle/messages.rs`.
     pub(crate) holds: bool,
+    /// Whether a replica may answer it: see `routing/nearby.rs`.
+    pub(crate) reads_copy: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
     pub strayed: Option<Box<Distributed>>,
 }
@@ -53,6 +55,7 @@ impl Default for Peer {
             is_unrecorded: false,
             lacks_script: false,
             holds: false,
+            reads_copy: false,
             strayed: None,
         }
     }

@@ -8,6 +8,7 @@
 //! In a transaction, CLIENT KILL and UNBLOCK therefore reach other nodes after all its other commands.
 
 use super::Client;
+use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::engine::place::redirect;
 use crate::engine::table::command::Cx;
@@ -87,7 +88,8 @@ pub(crate) fn await_leaving(caller: &mut Client, client: &Arc<ClientShared>) {
 /// Has the other nodes run `request`, as far as they may have clients with these `ids`, or any if there is no such limit.
 /// Returns true if there are such nodes: the command must then write its share of the reply in RESP2.
 pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total) -> bool {
-    let nodes = if reaches_others(cx) { nodes_with(cx.state, ids) } else { Vec::new() };
+    let mut nodes = if reaches_others(cx) { nodes_with(cx.state, ids) } else { Vec::new() };
+    nodes.extend((reaches_others(cx) && may_be_at_gateways(cx.state, ids)).then_some(gateways::ALL));
     let asks = !nodes.is_empty();
     if asks {
         add_question(cx, request, nodes, total);
@@ -131,9 +133,19 @@ fn nodes_with(state: &State, ids: Option<&[u64]>) -> Vec<NodeId> {
     map.members.keys().copied().filter(|node| *node != me).filter(may_have).collect()
 }
 
-/// The other member that gives out this `id`, if there is one.
+/// Whether other gateways may have clients with these `ids`, or any without `ids`.
+fn may_be_at_gateways(state: &State, ids: Option<&[u64]>) -> bool {
+    let (cluster, map) = (&state.cluster, state.cluster.map());
+    let is_known = |id: &u64| {
+        state.clients.get(*id).is_some() || map.members.keys().any(|node| first_id(*node) >> 32 == id >> 32)
+    };
+    // A gateway's count of the others may be a second old.
+    (cluster.is_gateway() || cluster.gateway_count() > 0) && ids.is_none_or(|ids| !ids.iter().all(is_known))
+}
+
+/// The other member that gives out this `id`, if there is one. Invalidations are never redirected from or to a gateway.
 pub(crate) fn node_of(cx: &Cx, id: u64) -> Option<NodeId> {
-    if !reaches_others(cx) {
+    if !reaches_others(cx) || cx.state.cluster.is_gateway() {
         return None;
     }
     nodes_with(cx.state, Some(&[id])).into_iter().find(|node| id >= first_id(*node))

@@ -45,6 +45,7 @@ pub(crate) enum Asking {
 /// Whether this node recognises cluster-aware clients.
 fn is_on(state: &State) -> bool {
     state.cluster.is_on()
+        && !state.cluster.is_gateway()
         && state.config.flag(id::CLUSTER_DETECT_CLIENTS)
         && state.config.choice(id::CLUSTER_MAP) == "primaries"
         && !redirects(state)

@@ -185,6 +185,8 @@ pub struct Forwarded {
     pub is_silent: bool,
     /// Whether it counts as a request of the client once it is answered.
     pub(crate) is_counted: bool,
+    /// Whether a replica near this gateway may answer it: see `routing/nearby.rs`.
+    pub(crate) may_read_copy: bool,
     /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
     pub(crate) wave: u16,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
@@ -213,6 +215,7 @@ impl Forwarded {
             merge,
             is_silent: false,
             is_counted: true,
+            may_read_copy: false,
             wave: 0,
             distributed: None,
             sharding: Sharding::default(),

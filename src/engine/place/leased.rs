@@ -162,19 +162,39 @@ fn only_reads(state: &State, command: &Command, args: Args) -> bool {
         && !has_unnamed_keys(command, args)
 }
 
-/// Whether the client may read the `held` partitions now. If only a lease is missing, it is asked for.
+/// Whether only primaries may answer the client's reads.
 #[inline]
-fn has_leases(context: &RequestContext, held: &Held) -> bool {
+fn needs_primary(context: &RequestContext) -> bool {
     let (state, client) = (context.state, &*context.client);
-    let needs_primary = client.is_peer()
-        || client.imports
+    client.imports
         // An invalidation may arrive before its write does.
         || client.tracking.is_some()
         // WATCH may have seen a write that is not here yet, and EXEC would not fail for it.
         || client.watching.has_keys()
         || state.is_warming(client.db)
-        || state.notifies(notify::KEY_MISS);
-    if needs_primary || client.would_overtake(state) {
+        || state.notifies(notify::KEY_MISS)
+}
+
+/// Whether this is a gateway that may send the client's plain reads to a replica in its zone.
+#[inline]
+pub(crate) fn may_ask_copy(context: &RequestContext) -> bool {
+    let cluster = &context.state.cluster;
+    cluster.nearby.get().is_some() && cluster.read_leases.allows(context.client.db) && !needs_primary(context)
+}
+
+/// Whether a request only reads, and is no script: a replica could find out too late that one needs the primary.
+pub(super) fn is_plain_read(state: &State, command: &Command, args: Args) -> bool {
+    !runs_script(command) && only_reads(state, command, args)
+}
+
+/// Whether the client may read the `held` partitions now. If only a lease is missing, it is asked for.
+#[inline]
+fn has_leases(context: &RequestContext, held: &Held) -> bool {
+    let (state, client) = (context.state, &*context.client);
+    if client.peer().is_some_and(|peer| !peer.reads_copy)
+        || needs_primary(context)
+        || client.would_overtake(state)
+    {
         return false;
     }
     let now_ns = state.cluster.now_ns();

@@ -14,7 +14,7 @@ use shoal_protocol::resp::Args;
 
 /// Whether requests for other nodes' keys are answered with a redirection instead of being forwarded.
 pub fn redirects(state: &State) -> bool {
-    state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved"
+    state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved" && !state.cluster.is_gateway()
 }
 
 /// Whether `client` gets redirections.

@@ -135,7 +135,7 @@ fn on_keys(
     let fits_replica = is_leased || (is_elsewhere && copies::may_read(context, command, held));
     let redirection = if is_elsewhere && !fits_replica { moved(context, command, args) } else { None };
     let shape = if is_from_peer {
-        Shape { is_from_peer, ..Shape::default() }
+        Shape { is_from_peer, fits_replica: is_leased, ..Shape::default() }
     } else {
         Shape {
             span: span(context, row, args, held),
@@ -269,7 +269,12 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
         holds = messages::holds_published(context);
         waves::note_forwarded(context, row, args, held);
     }
-    push(context, Parts::from_buf([part]), Merge::Only).caller.holds |= holds;
+    let may_read_copy = leased::may_ask_copy(context)
+        && held.len() == 1
+        && leased::is_plain_read(context.state, command, args);
+    let request = push(context, Parts::from_buf([part]), Merge::Only);
+    request.caller.holds |= holds;
+    request.may_read_copy = may_read_copy;
 }
 
 /// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap may, and

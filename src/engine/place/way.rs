@@ -85,6 +85,7 @@ pub(super) fn choose(shape: Shape, route: Route) -> Way {
         return match route {
             Route::Here => Way::InPlace,
             Route::Reserved => Way::Later,
+            _ if shape.fits_replica => Way::OnReplica,
             Route::At(_) | Route::Nowhere | Route::Scattered => Way::Refused,
         };
     }
@@ -154,6 +155,10 @@ mod tests {
             (Shape { is_deferred: true, ..bulk_write }, [Split; 5]),
             (Shape { is_deferred: true, ..needing(Needs::OwnNode) }, [Later; 5]),
             (Shape { is_from_peer: true, ..joint_write }, [InPlace, Refused, Refused, Refused, Later]),
+            (
+                Shape { is_from_peer: true, fits_replica: true, ..plain },
+                [InPlace, OnReplica, OnReplica, OnReplica, Later],
+            ),
         ];
         for (shape, ways) in table {
             assert_eq!(routes.map(|route| choose(shape, route)), ways, "{shape:?}");

@@ -66,7 +66,11 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     };
     let has_local_part = context.client.pipeline.has_local_part;
     let on_nodes = |merge| {
-        let (nodes, is_message) = (cluster.serving_nodes(), command.flags.has(flag::SIGNAL));
+        let (mut nodes, is_message) = (cluster.serving_nodes(), command.flags.has(flag::SIGNAL));
+        // A gateway runs scripts too, and would otherwise find one that was flushed.
+        if cluster.is_gateway() && command.flags.has(flag::SCRIPT) {
+            nodes.push(cluster.me());
+        }
         // Behind earlier messages that wait to be sent, it waits with them, and does not end the batch.
         let is_alone = nodes == [cluster.me()] && !(is_message && has_local_part);
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))

@@ -25,10 +25,12 @@ use crate::script::stateful::Stateful;
 use crate::script::{Compiled, Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
+use crate::state::pubsub::census::Query;
 use crate::state::scripts::{Claim, Machines, Running, Scripts, Slow};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
+use serde_bytes::ByteBuf;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -55,6 +57,8 @@ pub(crate) trait Remote {
     fn has_borrowed(&self, library: &Arc<Stateful>) -> bool;
     /// Runs a command; returns its reply and how long it ran in ns, unless it was only queued.
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended>;
+    /// Has a member answer these `queries`.
+    fn census(&self, queries: Vec<Query>, suspend: &dyn Fn()) -> Result<Vec<ByteBuf>, Ended>;
     /// Lets others run for a moment. `is_slow` says that the script has exceeded its time limit.
     fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended>;
     /// How long the script has waited for other transactions, in ms.
@@ -287,6 +291,9 @@ impl Run<'_, '_, '_> {
         if self.remote.is_some() {
             record::report::end_if_long(self.cx.state, self.cx.stats, self.cx.client, args);
         }
+        if command.flags.has(flag::PUBSUB) && self.cx.state.uses_uplink() {
+            return self.run_with_member(row, args, expect, out);
+        }
         let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
         // Only a distributed transaction can take a change of indexes back.
         let is_final = command.redefines_indexes() && self.cx.keys.is_tentative();
@@ -314,6 +321,38 @@ impl Run<'_, '_, '_> {
         let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
         let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
         note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
+        Ok(())
+    }
+
+    /// Runs PUBLISH or PUBSUB at a node that has to ask a member for their replies (`settle/queries.rs`).
+    #[cold]
+    fn run_with_member(
+        &mut self,
+        row: &'static Row,
+        args: Args,
+        expect: Expect,
+        out: &mut Output,
+    ) -> Result<(), String> {
+        let cx = &mut *self.cx;
+        let earlier = cx.client.take_queries();
+        let (state, stats) = (cx.state, cx.stats);
+        let mut context =
+            RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
+        run::inner(&mut context, row, args, &mut *cx.keys);
+        let own = cx.client.take_queries();
+        if let Some(earlier) = earlier {
+            cx.client.conditions.messages.get_or_insert_default().queries = earlier;
+        }
+        let Some(mut queries) = own.filter(|_| expect == Expect::Reply) else { return Ok(()) };
+        // Only a script in a distributed transaction can wait.
+        let waiting = self.remote.as_ref().zip(cx.pause);
+        let Some(Ok(replies)) =
+            waiting.map(|(remote, suspend)| remote.census(queries.take_for_member(), suspend))
+        else {
+            cx.keys.stray(Stray::Partition);
+            return Err(GIVEN_UP.into());
+        };
+        queries.replace(&replies, out);
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! messages takes one more round trip, however long it is. Replies that leave early, after a distributed transaction, take their
 //! messages along (`routing/batch.rs`).
 
+use super::queries::Queries;
 use crate::engine::client::{Client, Ending};
 use crate::engine::context::RequestContext;
 use crate::engine::keys::Keys;
@@ -27,6 +28,8 @@ pub(crate) struct Messages {
     pub interest: Option<Interest>,
     /// Whether it waits until [a gap](State::may_have_gap) is ruled out.
     pub may_have_gap: bool,
+    /// The replies that a member has to fill in.
+    pub queries: Queries,
     /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
     steps: Vec<(usize, Step)>,
     targets: Targets,
@@ -86,6 +89,9 @@ impl Client {
             self.confirm_subscriptions();
         }
         if state.cluster.is_on() {
+            if change == Interest::More {
+                state.want_listing();
+            }
             self.await_interest(change);
         }
     }
@@ -105,6 +111,7 @@ impl Client {
     pub(crate) fn puts_off_subscribing(&mut self, state: &State) -> bool {
         let waits = !self.shared.is_subscribed() && self.hears_other_nodes(state) && state.may_be_given_up();
         if waits {
+            state.want_listing();
             self.conditions.messages.get_or_insert_default().may_have_gap = true;
         }
         waits
@@ -121,6 +128,20 @@ impl Client {
     /// Notes that all nodes know its subscriptions.
     pub(crate) fn confirm_subscriptions(&self) {
         self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
+    }
+
+    /// Takes the queries whose markers are in its output, if there are any.
+    pub(crate) fn take_queries(&mut self) -> Option<Queries> {
+        let queries = &mut self.conditions.messages.as_mut()?.queries;
+        (!queries.is_empty()).then(|| std::mem::take(queries))
+    }
+
+    /// Discards the unreleased messages that belong to no write.
+    pub(crate) fn discard_published(&mut self) {
+        self.conditions
+            .messages
+            .iter_mut()
+            .for_each(|messages| messages.steps.retain(|(_, step)| !step.holds.is_empty()));
     }
 
     /// Whether requests that have run have messages that are not released yet.
@@ -140,8 +161,9 @@ impl Client {
     /// Whether messages can be released before the end of its batch, which also settles subscriptions and invalidations.
     pub(crate) fn may_release_early(&self) -> bool {
         let messages = self.conditions.messages.as_ref();
-        let has_more_to_do =
-            messages.is_some_and(|messages| messages.interest.is_some() || messages.may_have_gap);
+        let has_more_to_do = messages.is_some_and(|messages| {
+            messages.interest.is_some() || messages.may_have_gap || !messages.queries.is_empty()
+        });
         !has_more_to_do && self.tracking.is_none()
     }
 
@@ -171,7 +193,8 @@ impl Client {
 
 /// Publishes `messages` that no partition records, after those of the client's earlier requests.
 pub(crate) fn publish(state: &State, client: &mut Client, messages: Vec<Message>) {
-    let is_first = !client.has_unreleased() && client.conditions.waits.is_empty();
+    // A subscriber may leave as soon as it has the message, so a member has to count the receivers before that.
+    let is_first = !client.has_unreleased() && client.conditions.waits.is_empty() && !state.uses_uplink();
     send(state, client, messages, is_first || client.is_peer());
 }
 

@@ -147,6 +147,9 @@ impl PendingRequest<'_> {
                 self.client.request.has_dropped_answer = true;
                 Box::pin(self.await_memory(bytes)).await;
             }
+            if std::mem::take(&mut run.reads_copy) {
+                continue;
+            }
             let refusal = Refusal::of(&error);
             if refusal == Some(Refusal::Strays)
                 && let Some(distributed) = as_distributed(part)

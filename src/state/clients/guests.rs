@@ -5,6 +5,7 @@
 
 use super::ClientShared;
 use super::waiting::Waiter;
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::state::cluster::Cluster;
 use crate::state::sync::event_count::EventCount;
@@ -187,8 +188,11 @@ impl Origin {
 
     fn may_hang(&self, cluster: &Cluster) -> bool {
         // A member that loads its files counts as down, but has clients.
-        let is_down =
-            || self.heard_under.load(Relaxed) < cluster.version() && !cluster.local_map().is_up(self.node);
+        let is_down = || {
+            self.heard_under.load(Relaxed) < cluster.version()
+                && !cluster.local_map().is_up(self.node)
+                && !is_gateway(self.node)
+        };
         self.node != cluster.me() && (self.is_silent.load(Relaxed) || is_down())
     }
 }

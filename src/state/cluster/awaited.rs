@@ -5,8 +5,9 @@
 //! worker has a *lane* of that range to itself, and a [`Window`] that says which of its numbers are done. A node tells all
 //! members its windows (`broadcast/awaited.rs`).
 //!
-//! Invariant: a number that is done stays done, also in what another node knows.
+//! Invariant: a number that is done stays done, also in what another node knows, until that forgets a silent gateway.
 
+use super::gateways::FORGET_NS;
 use crate::cluster::metadata::{Member, Metadata, NodeId};
 use crate::ordered::VecMap;
 use crate::state::sync::event_count::EventCount;
@@ -49,10 +50,27 @@ impl Window {
 /// The windows of all lanes of a process.
 type Windows = Arc<[Window]>;
 
+/// How far the `windows` of a process have come. Later ones are greater.
+fn progress(windows: &[Window]) -> (u64, Reverse<usize>) {
+    let open = windows.iter().map(|window| window.open.len()).sum();
+    (windows.iter().fold(0, |sum, window| window.next.saturating_add(sum)), Reverse(open))
+}
+
+/// What the windows of the process whose numbers begin at `start` say of `number`; `None` if it is out of their range.
+fn status_in(start: u64, windows: Option<&Windows>, number: u64) -> Option<Status> {
+    let offset = Some(number.wrapping_sub(start)).filter(|offset| *offset < RANGE)?;
+    let Some(windows) = windows else { return Some(Status::Awaited) };
+    let bits = lane_bits(windows.len());
+    Some(windows.get((offset >> bits) as usize)?.status(offset & ((1 << bits) - 1)))
+}
+
+/// The windows of gateways, and when they came, by their first numbers. There may be hundreds, so a clone shares them all.
+type OfGateways = Arc<VecMap<u64, (Windows, u64)>>;
+
 /// What is known of the sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Status {
-    /// It is no member's process, or does not number its requests this way.
+    /// It is no process of a member or a known gateway, or does not number its requests this way.
     Foreign,
     /// It may send the request again.
     Awaited,
@@ -76,6 +94,7 @@ pub struct Awaited {
     lanes: Vec<Mutex<Lane>>,
     /// The latest windows of each node, with the process that they belong to.
     told: Mutex<VecMap<NodeId, (u64, Windows)>>,
+    gateways: Mutex<OfGateways>,
     /// Grows when the members should be told without delay.
     pub(crate) urgent: EventCount,
 }
@@ -100,6 +119,11 @@ impl Ticket {
 /// The first number of a process. It is even, and not the 0 that stands for no number.
 fn start_of(incarnation: u64) -> u64 {
     (incarnation & !1).max(2)
+}
+
+/// A random incarnation whose numbers do not wrap around.
+pub(crate) fn new_incarnation() -> u64 {
+    fastrand::u64(1..u64::MAX - 2 * RANGE)
 }
 
 /// A random number that [belongs to](belongs_to) the process with this `incarnation`, and to none of its requests.
@@ -163,10 +187,6 @@ impl Awaited {
 
     /// Takes in what [`Awaited::own`] has returned at `node`, unless later windows have overtaken it.
     pub fn learn(&self, node: NodeId, (incarnation, windows): (u64, Vec<Window>)) {
-        let progress = |windows: &[Window]| {
-            let open: usize = windows.iter().map(|window| window.open.len()).sum();
-            (windows.iter().fold(0, |sum, window| window.next.saturating_add(sum)), Reverse(open))
-        };
         let mut told = self.told.lock();
         if told
             .get(&node)
@@ -176,7 +196,32 @@ impl Awaited {
         }
     }
 
-    /// What is known of the processes that `map` names.
+    /// [`Awaited::learn`] for a gateway. No map tells when it has gone, so its silence does.
+    pub(crate) fn learn_of_gateway(&self, (incarnation, windows): (u64, Vec<Window>), now_ns: u64) {
+        let mut all = self.gateways.lock();
+        let new = || (Windows::from([]), now_ns);
+        let (known, told_ns) = Arc::make_mut(&mut all).entry(start_of(incarnation)).or_insert_with(new);
+        if known.is_empty() || progress(known) < progress(&windows) {
+            *known = windows.into();
+        }
+        *told_ns = now_ns;
+    }
+
+    /// Makes the requests of gateways foreign that have told nothing for long.
+    pub(crate) fn forget_silent_gateways(&self, now_ns: u64) {
+        let is_recent = |(_, told_ns): &(Windows, u64)| now_ns.saturating_sub(*told_ns) < FORGET_NS;
+        let mut all = self.gateways.lock();
+        if !all.values().all(is_recent) {
+            Arc::make_mut(&mut all).retain(|_, told| is_recent(told));
+        }
+    }
+
+    /// Whether any request of this process is awaited.
+    pub(crate) fn has_open(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.lock().window.open.is_empty())
+    }
+
+    /// What is known of gateways, and of the processes that `map` names.
     pub(crate) fn senders(&self, map: &Metadata) -> Senders {
         let mut told = self.told.lock();
         told.retain(|node, _| map.members.contains_key(node));
@@ -184,25 +229,33 @@ impl Awaited {
             let own = told.get(&member.id).filter(|(incarnation, _)| *incarnation == member.incarnation);
             (start_of(member.incarnation), own.map(|(_, windows)| Arc::clone(windows)))
         };
-        Senders(map.members.values().map(sender).collect())
+        Senders {
+            members: map.members.values().map(sender).collect(),
+            gateways: self.gateways.lock().clone(),
+        }
     }
 }
 
-/// The first number of each member's process, and its windows if it has told any.
+/// What a node knows of the senders of requests.
 #[derive(Clone, Default)]
-pub(crate) struct Senders(Vec<(u64, Option<Windows>)>);
+pub(crate) struct Senders {
+    /// The first number of each member's process, and its windows if it has told any.
+    members: Vec<(u64, Option<Windows>)>,
+    gateways: OfGateways,
+}
 
 impl Senders {
     /// What is known of request `number`.
     pub(crate) fn status(&self, number: u64) -> Status {
-        let by = |(start, windows): &(u64, Option<Windows>)| {
-            let offset = Some(number.wrapping_sub(*start)).filter(|offset| *offset < RANGE)?;
-            let Some(windows) = windows else { return Some(Status::Awaited) };
-            let bits = lane_bits(windows.len());
-            Some(windows.get((offset >> bits) as usize)?.status(offset & ((1 << bits) - 1)))
-        };
+        let of_members =
+            self.members.iter().filter_map(|(start, windows)| status_in(*start, windows.as_ref(), number));
+        // Only the ranges that begin just below the number can have it. That of a gateway never wraps around.
+        let (starts, told) = (self.gateways.keys().as_slice(), self.gateways.values().as_slice());
+        let below = (0..starts.partition_point(|start| *start <= number)).rev();
+        let near = below.take_while(|at| number - starts[*at] < RANGE);
+        let of_gateways = near.filter_map(|at| status_in(starts[at], Some(&told[at].0), number));
         // Two ranges may overlap, though hardly the parts of them that are used.
-        self.0.iter().filter_map(by).max().unwrap_or(Status::Foreign)
+        of_members.chain(of_gateways).max().unwrap_or(Status::Foreign)
     }
 }
 
@@ -248,6 +301,25 @@ pub(crate) mod tests {
         assert_eq!(before.status(sender.awaited.begin(1, 1).number(0, false)), Status::Awaited);
         for foreign in [numbers[0] + 2 * MAX_LEAD, numbers[0] + RANGE, u64::MAX / 3] {
             assert_eq!(sender.told().status(foreign), Status::Foreign);
+        }
+    }
+
+    #[test]
+    fn the_requests_of_many_gateways_are_told_apart_until_these_fall_silent() {
+        let (member, map) = (Awaited::new(1), Metadata::default());
+        let numbers = Vec::from_iter((1..=200).map(|nth| {
+            // Neighbours overlap.
+            let gateway = Awaited::new(2);
+            gateway.set_incarnation(nth * (RANGE / 3));
+            let [done, open] = [0, 1].map(|worker| gateway.begin(worker, 1));
+            gateway.end(&done, 0);
+            member.learn_of_gateway(gateway.own(), 0);
+            [done, open].map(|ticket| ticket.number(0, false))
+        }));
+        for (now_ns, statuses) in [(0, [Status::Done, Status::Awaited]), (FORGET_NS, [Status::Foreign; 2])] {
+            member.forget_silent_gateways(now_ns);
+            let senders = member.senders(&map);
+            assert!(numbers.iter().all(|two| two.map(|number| senders.status(number)) == statuses));
         }
     }
 

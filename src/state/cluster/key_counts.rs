@@ -80,6 +80,11 @@ impl KeyCounts {
         }
     }
 
+    /// Takes over all that another node knows.
+    pub(crate) fn replace(&self, counts: Counts) {
+        *self.0.lock() = counts;
+    }
+
     /// All counts.
     pub(crate) fn all(&self) -> Counts {
         self.0.lock().clone()

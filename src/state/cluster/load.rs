@@ -117,6 +117,8 @@ struct Told {
 #[derive(Default)]
 pub(crate) struct Loads {
     told: Mutex<VecMap<NodeId, Told>>,
+    /// The latest report of each member as it was sent, this one's too, and when. Gateways are told these.
+    encoded: Mutex<VecMap<NodeId, (Vec<u8>, u64)>>,
     /// This node's own [`Storage::waiting`], and a count of its changes.
     waiting: Mutex<PartitionSet>,
     waiting_changes: EventCount,
@@ -130,6 +132,19 @@ impl Loads {
         let counted = memory::counted();
         let counted_before = all.get(&node).map_or(counted, |told| told.counted);
         all.insert(node, Told { report, counted, counted_before, at_ns: now_ns });
+    }
+
+    pub(crate) fn note_encoded(&self, node: NodeId, report: &[u8], now_ns: u64) {
+        let mut all = self.encoded.lock();
+        all.retain(|_, (_, at_ns)| now_ns.saturating_sub(*at_ns) < LIFE_NS);
+        all.insert(node, (report.to_vec(), now_ns));
+    }
+
+    /// The recent reports of all members.
+    pub(crate) fn encoded(&self, now_ns: u64) -> Vec<(NodeId, Vec<u8>)> {
+        let all = self.encoded.lock();
+        let recent = all.iter().filter(|(_, (_, at_ns))| now_ns.saturating_sub(*at_ns) < LIFE_NS);
+        recent.map(|(node, (report, _))| (*node, report.clone())).collect()
     }
 
     /// The figures of `node`, if it has told them lately.

@@ -6,6 +6,7 @@
 //! The order of the locks is `directives`, `users`, `pending`, `answer`.
 
 use super::Cluster;
+use crate::cluster::gateways;
 use crate::cluster::metadata::{Metadata, NodeId, Outcome, Setting, Settings, size_of_settings};
 use crate::ordered::CollectTree;
 use crate::state::acl::Acl;
@@ -54,7 +55,10 @@ impl SettingsProposal {
     fn is_ahead_of(&self, map: &Metadata, me: NodeId) -> bool {
         match *self.answer.lock() {
             Some(outcome) => matches!(outcome, Some(Outcome::Set(version)) if map.version < version),
-            None => self.number.get().is_none_or(|number| map.last_proposal(me) != Some(*number)),
+            None => self
+                .number
+                .get()
+                .is_none_or(|number| map.last_proposal(gateways::proposer(me)) != Some(*number)),
         }
     }
 }
@@ -116,8 +120,12 @@ impl OpenSettings {
 }
 
 impl Cluster {
-    /// Whether `map` names this process as a member, and is therefore later than all that the node had on its disk.
+    /// Whether `map` names this process as a member, and is therefore later than all that the node had on its disk. A gateway
+    /// has no disk.
     pub(crate) fn is_known_to(&self, map: &Metadata) -> bool {
+        if self.is_gateway() {
+            return map.is_founded();
+        }
         let known = map.members.get(&self.me()).map(|member| member.incarnation);
         known.is_some() && known == self.incarnation()
     }

@@ -61,6 +61,15 @@ impl Knowledge {
         self.news.increase();
     }
 
+    pub(crate) fn applied_version(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// Call this when the versions of the map begin anew.
+    pub(super) fn start_over(&self) {
+        self.applied.store(0, Ordering::Release);
+    }
+
     /// Ready once the users of the map's `version` are applied.
     pub(crate) async fn applied(&self, version: u64) {
         self.news.wait_for(|_| self.applied.load(Ordering::Acquire) >= version).await;

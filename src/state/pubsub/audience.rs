@@ -3,13 +3,17 @@
 //! Each node tells all others its subscriptions, and confirms one when those that are up have it. It does not wait for a node that
 //! is down. So a node relies on what it knows of another only if that has answered a probe under its present lease, and
 //! otherwise sends it everything.
+//!
+//! A listed gateway tells the members its subscriptions, but is told none: its own messages go through its uplink (`relay.rs`).
 
 use super::Kind;
 use super::neighbour::Neighbour;
 use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, Step};
 use super::order::Order;
 use super::outbox::{Arrivals, Outbox, Targets};
+use super::relay::Uplinks;
 use super::tracking::{Author, Tracker};
+use crate::cluster::gateways::{self, is_gateway};
 use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::state::State;
@@ -34,7 +38,17 @@ const ITEM_BYTES: usize = 64 << 10;
 pub(crate) struct Audience {
     /// The notices for this node's own subscribers.
     pub own: Arc<Outbox>,
-    /// The other members of the map of `version`.
+    /// What a member is to pass on for this node, if that [uses it](State::uses_uplink).
+    pub uplink: Arc<Outbox>,
+    pub(super) uplinks: Mutex<Uplinks>,
+    /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
+    pub(super) lacks_gateways: AtomicBool,
+    /// At a gateway: the token of its listing or 0, and the last one that it has asked the leader to end.
+    pub token: AtomicU64,
+    pub(super) withdrawn: AtomicU64,
+    /// Grows when a gateway should have itself listed.
+    pub wishes: EventCount,
+    /// The other members and the listed gateways, by the map of `version`. A gateway has the members, and only while it is listed.
     pub(super) neighbours: ReadMostly<Vec<Arc<Neighbour>>>,
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
@@ -53,7 +67,8 @@ pub(crate) struct Audience {
 impl Audience {
     /// For a node with so many `workers`.
     pub(crate) fn new(workers: usize) -> Audience {
-        Audience { neighbours: ReadMostly::new(workers), ..Audience::default() }
+        let uplink = Arc::new(Outbox::new(gateways::ALL));
+        Audience { neighbours: ReadMostly::new(workers), uplink, ..Audience::default() }
     }
 
     /// Whether it has seen any map.
@@ -65,9 +80,19 @@ impl Audience {
         self.neighbours.read().iter().find(|other| other.outbox.node == node).cloned()
     }
 
-    /// The other members that are up, or in touch with this one.
+    /// The neighbours that are up, or in touch with this node.
     pub(crate) fn reachable(&self) -> SmallVec<[Arc<Neighbour>; 4]> {
         self.neighbours.read().iter().filter(|node| node.outbox.is_open()).cloned().collect()
+    }
+
+    /// Those of them that are told this node's subscriptions.
+    fn reachable_members(&self) -> SmallVec<[Arc<Neighbour>; 4]> {
+        let neighbours = self.neighbours.read();
+        neighbours
+            .iter()
+            .filter(|node| node.outbox.is_open() && !is_gateway(node.outbox.node))
+            .cloned()
+            .collect()
     }
 
     /// Whether `holds` for any of the [reachable](Audience::reachable) members.
@@ -95,6 +120,27 @@ impl State {
         self.audience.neighbour(node).map(|node| Arc::clone(&node.outbox))
     }
 
+    /// The outboxes for these `nodes`. A coordinator that does not know the subscribers' nodes names [`gateways::ALL`].
+    pub(crate) fn outboxes_of(&self, nodes: &[NodeId]) -> Targets {
+        let mut targets = Targets::default();
+        nodes.iter().filter_map(|node| self.outbox_of(*node)).for_each(|outbox| targets.add(&outbox));
+        if nodes.contains(&gateways::ALL) {
+            if !self.pubsub.is_empty() {
+                targets.add(&self.audience.own);
+            }
+            let may_hear = |node: &&Arc<Neighbour>| {
+                (!node.is_current(self) || node.subscribers.read().hears_any()) && node.outbox.takes_news()
+            };
+            self.audience
+                .neighbours
+                .read()
+                .iter()
+                .filter(may_hear)
+                .for_each(|node| targets.add(&node.outbox));
+        }
+        targets
+    }
+
     /// See [`Neighbour::reader`].
     pub(crate) fn reader_for(&self, node: NodeId) -> Option<Arc<Tracker>> {
         self.audience.neighbour(node)?.reader(self)
@@ -116,21 +162,37 @@ impl State {
         )
     }
 
-    /// Whether all members that are up have told their subscriptions in this lease epoch.
+    /// Whether this node can publish: it knows all subscriptions, or leaves that to a relay.
     pub(crate) fn is_in_touch(&self) -> bool {
-        let is_unheard =
-            |node: &Neighbour| !node.is_current(self) && self.cluster.local_map().is_up(node.outbox.node);
-        self.audience.knows_members() && !self.audience.any(is_unheard)
+        self.uses_uplink() || self.has_heard_all()
+    }
+
+    /// Whether all neighbours that are up have answered a probe in this lease epoch.
+    pub(super) fn has_heard_all(&self) -> bool {
+        let is_unheard = |node: &Neighbour| !node.is_current(self) && self.awaits(node);
+        let lacks_gateways = self.audience.lacks_gateways.load(Ordering::Acquire);
+        self.audience.knows_members() && !lacks_gateways && !self.audience.any(is_unheard)
+    }
+
+    /// Whether this node has to hear from `node`. Gateways keep in touch only with members that are up.
+    fn awaits(&self, node: &Neighbour) -> bool {
+        if is_gateway(node.outbox.node) {
+            self.is_up()
+        } else {
+            self.cluster.local_map().is_up(node.outbox.node)
+        }
     }
 
     /// Whether this node has the names of all subscriptions. Otherwise PUBLISH and PUBSUB have to ask the others.
     pub(crate) fn counts_subscribers(&self) -> bool {
-        !self.audience.any(|node| !node.subscribers.read().is_exact())
+        self.uses_uplink() || !self.audience.any(|node| !node.subscribers.read().is_exact())
     }
 
     /// Whether any node may have a subscriber.
     pub(crate) fn has_subscribers(&self) -> bool {
-        !self.pubsub.is_empty() || self.audience.any(|node| node.subscribers.read().hears_any())
+        !self.pubsub.is_empty()
+            || self.uses_uplink()
+            || self.audience.any(|node| node.subscribers.read().hears_any())
     }
 
     /// Whether keyspace events are on, and any node may have a subscriber for them.
@@ -146,7 +208,9 @@ impl State {
         };
         self.pubsub.hears_events()
             || (self.cluster.is_on()
-                && (!self.audience.knows_members() || self.audience.neighbours.read().iter().any(hears)))
+                && (!self.audience.knows_members()
+                    || self.uses_uplink()
+                    || self.audience.neighbours.read().iter().any(hears)))
     }
 
     /// Adds the nodes that are to get `message` to the `targets`; false if there are none.
@@ -158,6 +222,10 @@ impl State {
         let mut is_heard = self.pubsub.may_hear(*kind, channel);
         if is_heard {
             targets.add(&self.audience.own);
+        }
+        if self.uses_uplink() {
+            targets.add(&self.audience.uplink);
+            return true;
         }
         for node in self.audience.neighbours.read().iter() {
             let wants = is_for_all || !node.is_current(self) || {
@@ -180,12 +248,30 @@ impl State {
     pub(crate) fn release(&self, client: u64, steps: Vec<Step>, targets: &Targets) -> Arrivals {
         self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
         let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
-        let (parcel, mut arrivals) = (Parcel::new(Item::Release(client, steps)), Arrivals::default());
-        for node in self.audience.neighbours.read().iter() {
+        let (parcel, uplink) = (Parcel::new(Item::Release(client, steps)), &self.audience.uplink);
+        if !self.uses_uplink() && !targets.contains(uplink) {
+            return self.pass_on(&parcel, targets, ends_holds, self.cluster.me());
+        }
+        let mut arrivals = Arrivals::default();
+        uplink.open();
+        arrivals.add(uplink, uplink.push(parcel, Waits::default()));
+        arrivals
+    }
+
+    /// Sends the `parcel` with a release of the node `origin` to its `targets`, and to all others that may hold notices if it `ends_holds`.
+    pub(super) fn pass_on(
+        &self,
+        parcel: &Arc<Parcel>,
+        targets: &Targets,
+        ends_holds: bool,
+        origin: NodeId,
+    ) -> Arrivals {
+        let mut arrivals = Arrivals::default();
+        for node in self.audience.neighbours.read().iter().filter(|node| node.outbox.node != origin) {
             let is_target = targets.contains(&node.outbox);
             // The node of a key may know of a subscription before this one does.
             if is_target || (ends_holds && node.outbox.is_open()) {
-                let number = node.outbox.push(Arc::clone(&parcel), Waits::default());
+                let number = node.outbox.push(Arc::clone(parcel), Waits::default());
                 if is_target || node.subscribers.read().hears_any() {
                     arrivals.add(&node.outbox, number);
                 }
@@ -215,7 +301,7 @@ impl State {
     /// Tells the other nodes what has changed in the subscriptions and the prefixes of this one's clients.
     pub(crate) fn note_interest(&self) {
         let mut known = self.audience.prefixes.lock();
-        let (nodes, mut batch) = (self.audience.reachable(), Subscriptions::default());
+        let (nodes, mut batch) = (self.audience.reachable_members(), Subscriptions::default());
         let changed = self.pubsub.take_changed();
         if nodes.is_empty() {
             return;
@@ -249,12 +335,15 @@ impl State {
     }
 
     fn list_subscriptions(&self, node: &Arc<Neighbour>, known: &mut Vec<Vec<u8>>) {
+        if is_gateway(node.outbox.node) {
+            return;
+        }
         let (nodes, mut batch) = (std::slice::from_ref(node), Subscriptions::default());
         self.pubsub.each(|kind, name, clients| batch.add(nodes, kind, name, self.pubsub.count_of(clients)));
         batch.send(nodes);
         // They may be from before this node had a cluster.
         *known = self.tracking.own_prefixes();
-        tell_interest(&self.audience.reachable(), Item::Prefixes(known.clone()));
+        tell_interest(&self.audience.reachable_members(), Item::Prefixes(known.clone()));
     }
 
     /// Answers a probe. That must not get between the items which list all subscriptions.
@@ -267,13 +356,15 @@ impl State {
     /// touch with all that are up.
     pub(crate) fn interest_on_its_way(&self) -> Option<Arrivals> {
         let (map, mut arrivals) = (self.cluster.map(), Arrivals::default());
-        if !map.members.contains_key(&self.cluster.me())
-            || self.audience.version.load(Ordering::Acquire) != map.version
-        {
+        if self.cluster.is_gateway() && !self.has_listeners() && !self.is_up() {
+            return Some(arrivals);
+        }
+        let is_known = map.members.contains_key(&self.cluster.me()) || self.is_up();
+        if !is_known || self.audience.version.load(Ordering::Acquire) != map.version {
             return None;
         }
         for node in self.audience.neighbours.read().iter() {
-            if map.is_up(node.outbox.node) && !(node.outbox.is_open() && node.is_current(self)) {
+            if self.awaits(node) && !(node.outbox.is_open() && node.is_current(self)) {
                 return None;
             }
             arrivals.add(&node.outbox, node.interest.load(Ordering::Acquire));

@@ -5,6 +5,7 @@
 
 use super::notice::{Cause, Item, Message, Notice, Publisher, Step};
 use super::order::{Deliver, Order};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory::{self, Copies};
 use crate::state::State;
@@ -27,8 +28,9 @@ impl State {
         let outbox = notice.publisher.and_then(|publisher| self.outbox_of(publisher.node));
         let generation = outbox.as_ref().map_or(0, |outbox| outbox.generation_of(notice.hold));
         let publisher = notice.publisher.map(|publisher| Publisher { generation, ..publisher });
-        let is_gone =
-            outbox.is_none_or(|outbox| !outbox.is_open() || outbox.is_of_former_process(notice.hold));
+        // Most gateways are no neighbours. Their notices wait until they are overdue, or the gateway's link ends.
+        let is_gone = !publisher.is_some_and(|publisher| is_gateway(publisher.node))
+            && outbox.is_none_or(|outbox| !outbox.is_open() || outbox.is_of_former_process(notice.hold));
         self.with_order(|order, deliver| {
             if order.is_new(notice) && !self.pubsub.is_empty() {
                 order.take(notice, publisher, self.cluster.now_ns(), deliver);
@@ -116,12 +118,12 @@ impl State {
         if audience.version.load(Ordering::Acquire) != cluster.map().version {
             return true;
         }
-        let is_checked = is_up && self.is_in_touch() && cluster.has_lease_since(epoch);
+        let is_checked = is_up && self.has_heard_all() && cluster.has_lease_since(epoch);
         if is_checked {
             audience.checked_epoch.store(epoch, Ordering::Release);
         }
         // A new process has subscribers while it loads its files, and no lease.
-        !is_checked && (is_up || checked_epoch != 0)
+        !is_checked && (is_up || checked_epoch != 0 || cluster.is_gateway())
     }
 
     /// Closes the clients that were told that they are subscribed.

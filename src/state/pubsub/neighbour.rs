@@ -1,9 +1,10 @@
-//! Another member, as pub/sub and client-side caching see it: what it is told, and what it tells.
+//! Another member or a listed gateway, as pub/sub and client-side caching see it: what it is told, and what it tells.
 
 use super::notice::{Item, Publisher, UNCACHED, UNTRACKED};
 use super::outbox::Outbox;
 use super::remote_subscribers::RemoteSubscribers;
 use super::tracking::{self, Mode, NOBODY, Tracker};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
@@ -17,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// In place of a lease epoch: none.
 const NEVER: u64 = u64::MAX;
 
-/// Another member.
+/// Another member, or a listed gateway.
 pub(crate) struct Neighbour {
     pub outbox: Arc<Outbox>,
     pub(super) subscribers: RwLock<RemoteSubscribers>,
@@ -83,7 +84,7 @@ impl Neighbour {
         self.echoed.store(NEVER, Ordering::Release);
     }
 
-    pub(super) fn probe(&self, state: &State) {
+    pub(crate) fn probe(&self, state: &State) {
         let epoch = state.cluster.lease_epoch();
         self.probed.store(epoch, Ordering::Release);
         self.outbox.tell(Item::Probe(epoch));
@@ -103,7 +104,12 @@ impl Neighbour {
     pub(crate) fn attach(self: &Arc<Self>, state: &State, sender: &Sender, opener: Opener) -> bool {
         if !self.links.lock()[opener as usize].as_ref().is_some_and(|known| known.is_same(sender)) {
             let (map, peer) = (state.cluster.map(), sender.peer());
-            if sender.closed().is_some() || (map.is_up(peer.node) && !map.runs(peer.node, peer.incarnation)) {
+            let is_unknown = if is_gateway(peer.node) {
+                peer.incarnation != self.outbox.process()
+            } else {
+                map.is_up(peer.node) && !map.runs(peer.node, peer.incarnation)
+            };
+            if sender.closed().is_some() || is_unknown {
                 return false;
             }
             self.note_process(state, peer.incarnation);
@@ -146,6 +152,10 @@ impl Neighbour {
         let was_open = self.outbox.is_open();
         self.outbox.close();
         std::mem::take(&mut *self.links.lock()).iter().flatten().for_each(Sender::close);
+        // A gateway has no keys, and may go on publishing.
+        if is_gateway(self.outbox.node) {
+            return;
+        }
         state.release_orphans_of(self.outbox.node);
         self.invalidate(state, inbox);
         // It has not waited for a node that is down, and can no longer say what that has missed. And no successor sends the notices of
@@ -209,7 +219,7 @@ impl Neighbour {
                 self.doubt();
                 *self.subscribers.write() = RemoteSubscribers::default();
                 self.probe(state);
-                if has_missed {
+                if has_missed && !is_gateway(node) {
                     state.close_subscribers();
                     self.invalidate(state, inbox);
                 }
@@ -235,6 +245,11 @@ impl Neighbour {
                 state.tracking.changed_there(&mut state.keyspace.enter(partition_of(&change.key)), &change)
             }
             Item::Broadcast(changes) => state.tracking.changed_elsewhere(&changes),
+            // A gateway hears of a flush in no other way.
+            Item::Replaced if state.cluster.is_gateway() => {
+                state.tracking.flushed();
+                state.invalidate_keys_of(node);
+            }
             Item::Replaced => state.invalidate_keys_of(node),
             Item::Redirects(id) => {
                 if inbox.redirected.len() > 2 * state.clients.len() {
@@ -256,6 +271,8 @@ impl Neighbour {
                 None => _ = self.outbox.tell(Item::Gone(id)),
             },
             Item::Gone(id) => state.tracking.note_gone(id),
+            Item::Relayed(relayed) => state.deliver_relayed(&relayed),
+            Item::GatewayGone(gateway) => state.release_orphans_of(gateway),
         }
     }
 

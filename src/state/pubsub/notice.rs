@@ -1,6 +1,7 @@
 //! What nodes tell each other for their subscribers and caching clients.
 
 use super::Kind;
+use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::memory::Aside;
 use crate::state::replication::recent::EntryId;
@@ -80,14 +81,14 @@ pub(crate) struct Notice {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Parts {
     pub count: usize,
-    /// The nodes that get all of them. Others get only those with events.
+    /// The nodes that get all of them, or [`gateways::ALL`] for any with subscribers. Others get only those with events.
     pub nodes: Vec<NodeId>,
 }
 
 impl Parts {
     /// Whether `node` is certain to get more than those that have `arrived` there.
     pub(super) fn are_missing_at(&self, node: NodeId, arrived: usize) -> bool {
-        arrived < self.count && self.nodes.contains(&node)
+        arrived < self.count && self.nodes.iter().any(|other| [node, gateways::ALL].contains(other))
     }
 }
 
@@ -100,6 +101,17 @@ pub(crate) struct Step {
     pub keys: Vec<u64>,
     /// Its messages, if no partition has them.
     pub messages: Vec<Message>,
+}
+
+/// An [`Item::Release`] from the uplink of another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Relayed {
+    /// That node, its process, and the number of the item in its uplink.
+    pub node: NodeId,
+    pub process: u64,
+    pub number: u64,
+    pub client: u64,
+    pub steps: Vec<Step>,
 }
 
 /// A change of a key, for caching clients.
@@ -148,6 +160,10 @@ pub(crate) enum Item {
     Invalidate(u64, Option<Vec<Vec<u8>>>),
     /// Answers an [`Item::Invalidate`] for this connection, which is closed.
     Gone(u64),
+    /// Only while the cluster has gateways, which no node of 0.3.0 meets: a release that the sender passes on.
+    Relayed(Box<Relayed>),
+    /// To a gateway: this other one will release nothing more.
+    GatewayGone(NodeId),
 }
 
 impl Item {
@@ -158,6 +174,7 @@ impl Item {
             Item::Invalidate(UNCACHED, _) => false,
             Item::Notice(_)
             | Item::Release(..)
+            | Item::Relayed(_)
             | Item::Changed(..)
             | Item::Broadcast(_)
             | Item::Replaced
@@ -169,7 +186,8 @@ impl Item {
             | Item::Probe(_)
             | Item::Echo(_)
             | Item::Redirects(_)
-            | Item::Gone(_) => false,
+            | Item::Gone(_)
+            | Item::GatewayGone(_) => false,
         }
     }
 
@@ -184,6 +202,7 @@ impl Item {
             }
             Item::Notice(notice) => size_of_val(&*notice.keys) + bytes_of(&notice.messages),
             Item::Release(_, steps) => steps.iter().map(of_step).sum(),
+            Item::Relayed(relayed) => relayed.steps.iter().map(of_step).sum(),
             Item::Changed(change) => change.key.len(),
             Item::Broadcast(changes) => changes.iter().map(|change| of_name(&change.key)).sum(),
             _ => 0,

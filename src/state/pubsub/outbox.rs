@@ -4,6 +4,7 @@
 //! Invariant: if news is dropped, the next item that the node gets says so.
 
 use super::notice::{Item, Parcel};
+use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::memory;
 use crate::state::cluster::awaited::belongs_to;
@@ -28,7 +29,7 @@ const MAX_KEPT_ITEMS: usize = 256;
 /// The items for one node.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// The node; 0 for this one, whose notices wait for their replicas as all others do.
+    /// The node; 0 for this one, whose notices wait for their replicas as all others do. [`gateways::ALL`] for the uplink.
     pub node: NodeId,
     /// The node's process; 0 if it is unknown.
     pub(super) process: AtomicU64,
@@ -144,7 +145,8 @@ impl Outbox {
     pub(crate) fn push(&self, parcel: Arc<Parcel>, waits: Waits) -> u64 {
         let mut queue = self.queue.lock();
         let limit = if memory::is_critical() { MAX_QUEUED_BYTES_IF_FULL } else { MAX_QUEUED_BYTES };
-        if queue.bytes > limit && parcel.item.is_news() {
+        // Nobody could tell the subscribers what the uplink has dropped. Its clients wait for it, which bounds its size.
+        if queue.bytes > limit && parcel.item.is_news() && self.node != gateways::ALL {
             tracing::warn!(
                 "{} bytes of messages are dropped, and their subscribers will be closed",
                 queue.bytes
@@ -180,6 +182,11 @@ impl Outbox {
     /// Whether any item has been sent, and is not acknowledged.
     pub(super) fn awaits_answer(&self) -> bool {
         self.queue.lock().sent > 0
+    }
+
+    /// The size of the first item that is not acknowledged, in bytes.
+    pub(super) fn first_bytes(&self) -> usize {
+        self.queue.lock().items.front().map_or(0, |(parcel, _)| parcel.bytes)
     }
 
     /// Has all items sent again, on a new link.

@@ -28,6 +28,7 @@ pub use tracker::Tracker;
 pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory::Account;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
@@ -119,6 +120,10 @@ impl Tracking {
     #[inline]
     pub fn is_active(&self) -> bool {
         self.on.load(Ordering::Relaxed) > 0 || self.keys.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn has_trackers(&self) -> bool {
+        self.on.load(Ordering::Relaxed) > 0
     }
 
     /// The number of connections with tracking on.
@@ -374,9 +379,12 @@ impl Tracking {
     /// Tells near caches and other nodes that any key of this node may have changed. Another node may have read keys
     /// here after its own part of a flush.
     pub(crate) fn replaced(&self) {
-        for tracker in self.all.read().trackers().filter(|tracker| tracker.mode != Mode::Broadcast) {
-            tracker.tell_replaced();
-        }
+        // A gateway takes no part in a flush, so nothing else tells its clients in broadcast mode.
+        let is_concerned = |tracker: &&Arc<Tracker>| {
+            tracker.mode != Mode::Broadcast
+                || matches!(tracker.reader(), Reader::Node(node, _) if is_gateway(node))
+        };
+        self.all.read().trackers().filter(is_concerned).for_each(|tracker| tracker.tell_replaced());
     }
 
     /// Whether more than `most` keys are tracked.

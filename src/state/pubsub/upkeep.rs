@@ -3,11 +3,14 @@
 //! A member that is up is always waited for. One that is down may be loading its files, and serve clients meanwhile, so it is given up
 //! only if it is silent as well. It cannot count on hearing of that, so a node that is marked down closes its subscribers.
 
+use super::listing::{Watch, Wish};
 use super::neighbour::Neighbour;
 use super::notice::Item;
+use crate::cluster::gateways::{self, Token, is_gateway};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::ordered::VecMap;
 use crate::state::State;
+use crate::state::keyspace::partition::PartitionSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,6 +26,10 @@ const REPEAT_NS: u64 = 10_000_000_000;
 #[derive(Default)]
 pub(crate) struct Upkeep {
     was_up: bool,
+    /// Whether this process has ever been up, so that gateways can have reached it.
+    has_been_up: bool,
+    wish: Wish,
+    watch: Watch,
     /// The processes of the members that were up.
     running: VecMap<NodeId, u64>,
     asked_ns: u64,
@@ -33,8 +40,12 @@ pub(crate) struct Upkeep {
 }
 
 impl State {
-    /// Whether the map has this process as up.
+    /// Whether the map has this process as up, or lists this gateway.
     pub(super) fn is_up(&self) -> bool {
+        if self.cluster.is_gateway() {
+            let token = self.audience.token.load(Ordering::Acquire);
+            return token != 0 && token != self.audience.withdrawn.load(Ordering::Acquire);
+        }
         self.cluster.incarnation().is_some_and(|process| self.cluster.map().runs(self.cluster.me(), process))
     }
 }
@@ -51,7 +62,10 @@ impl Upkeep {
         let neighbours = audience.neighbours.read().clone();
         for node in &neighbours {
             let (id, silent_ns) = (node.outbox.node, self.silence_ns(node, now_ns));
-            if map.is_up(id) {
+            if is_gateway(id) {
+                state.open_to(node);
+                node.is_current(state);
+            } else if map.is_up(id) {
                 node.note_process(state, map.members[&id].incarnation);
                 state.open_to(node);
                 node.is_current(state);
@@ -65,6 +79,11 @@ impl Upkeep {
         // A doubt that lasted until the next message would also wait for the members that join meanwhile.
         state.rule_out_being_given_up();
         audience.contacts.increase();
+        if state.cluster.is_gateway() {
+            self.wish.look(state, now_ns);
+        } else {
+            self.watch.look(state, neighbours.iter().filter(|node| is_gateway(node.outbox.node)), now_ns);
+        }
         self.ask_for_lists(state, now_ns);
         state.release_overdue(|since_ns| {
             now_ns.saturating_sub(since_ns) > state.cluster.stretched_ns(HOLD_NS)
@@ -73,12 +92,30 @@ impl Upkeep {
     }
 
     fn follow(&mut self, state: &State, map: &Metadata) {
+        if state.cluster.is_gateway() {
+            self.follow_as_gateway(state, map);
+        } else {
+            self.follow_as_member(state, map);
+        }
+        self.follow_epochs(state, map);
+    }
+
+    /// Makes the `members` and the `gateways` the neighbours. A gateway that is listed anew is another one.
+    fn set_neighbours(&mut self, state: &State, members: &[NodeId], gateways: &VecMap<NodeId, Token>) {
+        let stays = |node: &Neighbour| {
+            members.contains(&node.outbox.node)
+                || gateways.get(&node.outbox.node) == Some(&node.outbox.process())
+        };
         let mut neighbours = state.audience.neighbours.write();
-        let gone =
-            Vec::from_iter(neighbours.extract_if(.., |node| !map.members.contains_key(&node.outbox.node)));
-        for id in map.members.keys().filter(|id| **id != state.cluster.me()) {
+        let gone = Vec::from_iter(neighbours.extract_if(.., |node| !stays(node)));
+        for id in members.iter().chain(gateways.keys()) {
             if neighbours.iter().all(|node| node.outbox.node != *id) {
-                neighbours.push(Arc::new(Neighbour::new(*id)));
+                let node = neighbours.push_mut(Arc::new(Neighbour::new(*id)));
+                if let Some(token) = gateways.get(id) {
+                    // A closed outbox would count the news that it has missed against the gateway's first subscribers.
+                    node.outbox.process.store(*token, Ordering::Release);
+                    node.outbox.open();
+                }
             }
         }
         drop(neighbours);
@@ -86,6 +123,35 @@ impl Upkeep {
             node.note_process(state, 0);
             self.unacknowledged.remove(&node.outbox.node);
         }
+    }
+
+    fn follow_as_gateway(&mut self, state: &State, map: &Metadata) {
+        let token = gateways::listed(map).get(&state.cluster.me()).copied().unwrap_or(0);
+        let before = state.audience.token.swap(token, Ordering::AcqRel);
+        if token != before {
+            state.cluster.end_lease_epoch();
+            self.set_neighbours(state, &[], &VecMap::new());
+            // Keys may have been read under a listing that this gateway has not seen.
+            state.invalidate(PartitionSet::ALL);
+            if before != 0 {
+                state.close_subscribers();
+                state.tracking.missed();
+            }
+        }
+        let members = Vec::from_iter(map.members.keys().copied().filter(|_| token != 0));
+        self.set_neighbours(state, &members, &VecMap::new());
+    }
+
+    fn follow_as_member(&mut self, state: &State, map: &Metadata) {
+        let (is_up, mut listed) = (state.is_up(), gateways::listed(map));
+        self.has_been_up |= is_up;
+        let lacks_gateways = !self.has_been_up && !listed.is_empty();
+        if lacks_gateways {
+            listed.clear();
+        }
+        let members = Vec::from_iter(map.members.keys().copied().filter(|id| *id != state.cluster.me()));
+        self.set_neighbours(state, &members, &listed);
+        state.audience.lacks_gateways.store(lacks_gateways, Ordering::Release);
         for node in state.audience.reachable() {
             if self.running.get(&node.outbox.node) == Some(&node.outbox.process())
                 && !map.is_up(node.outbox.node)
@@ -95,11 +161,13 @@ impl Upkeep {
         }
         self.running =
             map.members.values().filter(|it| map.is_up(it.id)).map(|it| (it.id, it.incarnation)).collect();
-        let is_up = state.is_up();
         if std::mem::replace(&mut self.was_up, is_up) && !is_up {
             state.close_subscribers();
             state.tracking.missed();
         }
+    }
+
+    fn follow_epochs(&mut self, state: &State, map: &Metadata) {
         let epochs =
             || map.numbered().zip(&self.epochs).map(|((number, now), before)| (number, now.epoch, *before));
         // A new primary does not know who has read its keys.

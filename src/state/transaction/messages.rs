@@ -4,6 +4,7 @@
 
 use super::{Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, wire};
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::pubsub::census::Query;
 use crate::state::replication::read_leases::{Grant, Renewal};
 use crate::store::partial::Part;
 use serde::{Deserialize, Serialize};
@@ -253,6 +254,10 @@ pub enum Ask {
     Renew(Box<Renewal>),
     /// Answer [`Answer::Done`] once the log is synced as far as it goes now. That is hurried only if it is late.
     AwaitDisk,
+    /// To any member: answer [`Answer::Replies`] for the subscribers of the whole cluster.
+    Census(Vec<Query>),
+    /// From a gateway: count the requests for the keys with this prefix in this database for a while, and answer [`Answer::Measured`].
+    Trial(usize, Vec<u8>),
 }
 
 /// How much of their values the copies of keys have.
@@ -362,6 +367,8 @@ pub enum Answer {
     ChangesTooLarge,
     /// The read leases are renewed.
     Granted(Box<Grant>),
+    /// The reply to each query, in RESP.
+    Replies(Vec<serde_bytes::ByteBuf>),
 }
 
 impl Answer {

@@ -8,6 +8,7 @@
 
 use super::{Abort, Attempt, Phase, Way};
 use crate::cluster::metadata::NodeId;
+use crate::state::cluster::gateways::FORGET_NS;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
@@ -174,6 +175,7 @@ impl Attempt {
             unanswered = unanswered.without(&statuses.keys().copied().collect());
             match Verdict::of(&ballot, &statuses) {
                 Some(Verdict::Committed(record)) if unanswered.is_empty() => return Ok((record, statuses)),
+                Some(Verdict::Aborted) if self.may_be_forgotten() => return Err(CommitError::Unknown),
                 Some(Verdict::Aborted) => {
                     self.phase = Phase::Failed;
                     return Err(CommitError::Aborted(Abort::Unserved));
@@ -182,6 +184,12 @@ impl Attempt {
                 _ => return Err(CommitError::Unknown),
             }
         }
+    }
+
+    /// Whether partitions that call it aborted may have forgotten its commit. They wait for a member, but not for a gateway that has been paused.
+    fn may_be_forgotten(&self) -> bool {
+        self.state().cluster.is_gateway()
+            && self.net().unix_ns().saturating_sub(self.origin.age) > FORGET_NS / 2
     }
 
     /// Tells the `uncommitted` partitions to commit with this `record`, after which all may forget the transaction.

@@ -7,6 +7,7 @@
 mod porter;
 
 use super::{enter, serves};
+use crate::cluster::gateways::is_gateway;
 use crate::command::stream::read::lacks_group;
 use crate::engine::run::blocking::{self, promises::Promised};
 use crate::engine::table::{self, Row, command::Group};
@@ -111,6 +112,10 @@ fn stay(net: &Net, asked: &Queueing) -> Rc<Stay> {
         net.spawn(Box::pin(porter::run(Rc::clone(net), Arc::clone(&door))));
         door
     });
+    if !guests.origins.contains_key(&node) {
+        // Each process of a gateway has a new name.
+        guests.origins.retain(|node, origin| !is_gateway(*node) || Arc::strong_count(origin) > 1);
+    }
     let new_origin = || Arc::new(Origin::new(node, Arc::clone(door), state.clients.detached()));
     let origin = guests.origins.entry(node).or_insert_with(new_origin);
     origin.note_heard(&state.cluster);

@@ -3,9 +3,11 @@
 //! The delays here only save messages: a transaction may be ended by anybody at any time.
 
 use super::{finish, two_phase};
+use crate::cluster::gateways::is_gateway;
 use crate::engine::place::rounds::{Changes, DELAY};
 use crate::process::until_due_at;
 use crate::state::State;
+use crate::state::cluster::gateways::{Presence, Question};
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
@@ -26,6 +28,8 @@ const DECISION_DELAY_NS: u64 = 2_000_000_000;
 /// How long a coordinator that is up may fail to answer before its open claims are released, in ns. It is most likely
 /// busy with a command on very large values.
 const SILENCE_TIMEOUT_NS: u64 = 60_000_000_000;
+/// The same for a gateway, which answers even while it is busy. It grows with the length of leases.
+const GATEWAY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Sweeps in a row that must find misfiled partitions before this node refiles them itself. The node that moves the
 /// region may be gone, or the partitions may have been loaded from an older file.
 const MISFILED_SWEEPS: u32 = 3;
@@ -110,6 +114,7 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
     let began_ns = state.cluster.now_ns();
     let mut coordinator = ask_coordinator(net, id).await;
     while coordinator == Coordinator::Silent
+        && !is_gateway(id.node)
         && !overdue.open.is_empty()
         && state.cluster.now_ns() - began_ns < SILENCE_TIMEOUT_NS
     {
@@ -124,8 +129,8 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
         }
         return;
     }
-    // The sweep itself releases the open claims of a node that is down, unless that node is only loading.
-    if coordinator != Coordinator::Down && !overdue.open.is_empty() {
+    // The sweep itself releases the open claims of a node that is down, unless that node is only loading. No map has gateways.
+    if (coordinator != Coordinator::Down || is_gateway(id.node)) && !overdue.open.is_empty() {
         finish::release(net, id, overdue.open).await;
     }
     if let Some(ballot) = overdue.ballot {
@@ -165,11 +170,24 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
 }
 
 async fn ask_coordinator(net: &Net, id: TransactionId) -> Coordinator {
-    let map = net.worker().state.cluster.map();
-    if !map.is_up(id.node) {
+    let (state, cluster) = (&net.worker().state, &net.worker().state.cluster);
+    let map = cluster.map();
+    let answer = if is_gateway(id.node) {
+        match cluster.gateways.presence(id.node, cluster.now_ns(), state.started.elapsed().as_nanos() as u64)
+        {
+            Presence::Linked => {}
+            Presence::Away => return Coordinator::Down,
+            Presence::Forgotten => return Coordinator::Done,
+        }
+        let asked = cluster.gateways.ask(id.node, &Question::IsRunning(id.number));
+        let answer = within(net, cluster.stretched(GATEWAY_TIMEOUT), asked).await;
+        answer.flatten().and_then(|answer| postcard::from_bytes(&answer).ok())
+    } else if map.is_up(id.node) {
+        within(net, ANSWER_TIMEOUT, ask(net, id.node, Ask::IsRunning(id))).await
+    } else {
         return if map.members.contains_key(&id.node) { Coordinator::Down } else { Coordinator::Done };
-    }
-    match within(net, ANSWER_TIMEOUT, ask(net, id.node, Ask::IsRunning(id))).await {
+    };
+    match answer {
         Some(Answer::Done) => Coordinator::Running { is_slow: false },
         Some(Answer::Slow) => Coordinator::Running { is_slow: true },
         Some(Answer::Aborted) => Coordinator::Done,
@@ -228,7 +246,9 @@ fn end_needless_claims(state: &State, partition: &mut Partition) {
     let now_ns = state.cluster.now_ns();
     let needless = partition.claims().iter().filter(|claim| match claim.stage {
         Stage::Open | Stage::Broken | Stage::Running => {
-            !map.is_up(claim.id.node) && !state.cluster.borrowed.is_needed(claim, now_ns)
+            !map.is_up(claim.id.node)
+                && !is_gateway(claim.id.node)
+                && !state.cluster.borrowed.is_needed(claim, now_ns)
         }
         Stage::Unconfirmed => now_ns.saturating_sub(claim.since_ns) > CLAIM_DELAY_NS,
         Stage::Prepared(_) => false,

@@ -176,7 +176,7 @@ def node_of_the_sites():
     return nodes[master - 1]
 
 
-def start_sites(work, adapt=lambda recipe: recipe):
+def start_sites(work, adapt=lambda recipe: recipe, recipes=blocks):
     (work / "node_modules").symlink_to(HERE.parent / "node/node_modules")
     (work / "package.json").write_text('{"type": "module"}')
     processes = []
@@ -184,7 +184,7 @@ def start_sites(work, adapt=lambda recipe: recipe):
         directory = work / site.heading
         directory.mkdir()
         shutil.copy(HERE / site.source, directory)
-        for language, code in blocks(site.heading).items():
+        for language, code in recipes(site.heading).items():
             (directory / f"recipe.{language}").write_text(adapt(code))
         command = [
             word.format(python=sys.executable, source=site.source, port=site.port)

@@ -101,6 +101,16 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
     let (_warming, of_warming) =
         node(&["--upstream", "memcached", &source.to_string(), "--upstream-mode", "warm"]);
 
+    let gateway = crate::gateways::gateway(&cluster, &[]);
+    let _client = gateway.connect();
+    let series = format!("shoal_gateway_clients{{gateway=\"{}\"}}", gateway.resp_addr());
+    cluster.await_that("its client is counted", || http.metric(&series) == Some(1.0));
+    assert_eq!(
+        ["shoal_cluster_gateways", "redis_cluster_known_nodes"].map(|name| http.metric(name)),
+        [Some(1.0), Some(3.0)]
+    );
+    assert_eq!(http.get("/api/cluster").json()["gateways"][0]["address"], gateway.resp_addr().to_string());
+
     let files = ["conf/prometheus-alerts.yml", "conf/grafana-dashboard.json", "docs/monitor.md"];
     let named = names(&files.map(|file| fs::read_to_string(path(file)).expect(file)).join("\n"));
     assert!(named.len() > 50);

@@ -12,6 +12,7 @@ use super::cluster::Cluster;
 
 /// The port for clients in each namespace.
 pub const PORT: u16 = 6379;
+pub const SECRET: &str = "a secret of this test";
 
 /// Starts a cluster with a node in each namespace.
 pub fn cluster(network: &Network) -> Cluster {
@@ -44,6 +45,6 @@ pub fn start_at(network: &Network, space: usize, bind: &str, port: u16, seed: Op
 pub fn command(network: &Network, space: usize, binary: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &network.space(space)]).arg(binary).env("NO_COLOR", "1");
-    command.args(["--protected-mode", "no", "--cluster-secret", "a secret of this test"]);
+    command.args(["--protected-mode", "no", "--cluster-secret", SECRET]);
     command
 }

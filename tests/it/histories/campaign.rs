@@ -6,7 +6,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use shoal_testkit::stalls::repeat_if_stalled;
 
-use super::driver::{Run, Workload, seed, setting};
+use super::driver::{Workload, seed, setting};
 use super::nodes::{Fault, NODES, Nodes, Setup};
 use crate::harness::copies;
 
@@ -33,7 +33,7 @@ pub fn run<W: Workload + Clone>(workload: W, setup: Setup, faults: Faults) {
     repeat_if_stalled(|| {
         let mut rng = Rng::with_seed(seed() << 8 | setup.variant);
         let mut nodes = Nodes::start(setup);
-        let run = Run::start(workload.clone(), &nodes.cluster);
+        let run = nodes.run(workload.clone());
         match faults {
             Faults::Listed(faults) => {
                 nodes.cluster.settle(NODES);

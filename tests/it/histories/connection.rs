@@ -26,6 +26,8 @@ pub struct Timeline {
     breaks: Mutex<Vec<Break>>,
     /// When the cluster was whole after the last fault; `u64::MAX` until then.
     whole_us: Mutex<u64>,
+    /// Whether the clients use gateways. No fault explains a break then.
+    pub has_gateways: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -93,6 +95,7 @@ impl Timeline {
             incidents: Mutex::default(),
             breaks: Mutex::default(),
             whole_us: Mutex::default(),
+            has_gateways: false,
         }
     }
 
@@ -142,7 +145,8 @@ impl Timeline {
     }
 
     pub fn has_fault(&self, node: usize) -> bool {
-        self.incidents.lock().iter().any(|it| it.node == node && it.ended_us == u64::MAX)
+        !self.has_gateways
+            && self.incidents.lock().iter().any(|it| it.node == node && it.ended_us == u64::MAX)
     }
 
     pub fn unexplained_breaks(&self) -> Vec<Break> {
@@ -152,7 +156,7 @@ impl Timeline {
     /// Whether the last fault may break a `connection` in this way.
     fn may_break(&self, connection: &Connection, cause: &Cause) -> bool {
         let Connection { nodes, is_listener, opened_us, .. } = connection;
-        if *opened_us >= *self.whole_us.lock() {
+        if self.has_gateways || *opened_us >= *self.whole_us.lock() {
             return false;
         }
         self.incidents.lock().last().is_some_and(|last| {
@@ -219,7 +223,8 @@ impl<'t> Connection<'t> {
     /// Whether the test has ended the process that it leads to, or is about to.
     fn has_lost_its_node(&self) -> bool {
         let is_since = |it: &Incident| it.node == self.nodes[0] && it.ended_us >= self.opened_us;
-        self.timeline.incidents.lock().iter().any(|it| it.fault.ends_process() && is_since(it))
+        !self.timeline.has_gateways
+            && self.timeline.incidents.lock().iter().any(|it| it.fault.ends_process() && is_since(it))
     }
 
     pub fn send(&mut self, lines: &[impl AsRef<str>]) -> Option<()> {

@@ -90,10 +90,14 @@ fn wait_until(holds: impl Fn() -> bool) {
 }
 
 fn run(due: &[Fault], seconds: u64, links: Links) {
+    run_in(due, seconds, Setup { links, ..Setup::DEFAULT });
+}
+
+fn run_in(due: &[Fault], seconds: u64, setup: Setup) {
     let directives = &[EVENTS, ["--region-auto", "no"]].concat();
-    let variant = matches!(links, Links::Distant).into();
+    let variant = matches!(setup.links, Links::Distant).into();
     let faults = Faults::Drawn { due, more: &[Fault::COMMON, due].concat(), seconds };
-    campaign::run(Deliveries, Setup { links, directives, variant }, faults);
+    campaign::run(Deliveries, Setup { directives, variant, ..setup }, faults);
 }
 
 #[test]
@@ -125,6 +129,11 @@ mod long {
     fn all_is_delivered_under_cuts_and_throttling() {
         let Some(network) = bridge() else { return };
         run(Fault::OF_SURROUNDINGS, campaign::seconds(), Links::Bridged(&network));
+    }
+
+    #[test]
+    fn all_is_delivered_through_gateways_under_faults() {
+        run_in(DUE, campaign::seconds(), Setup::GATEWAYS);
     }
 
     #[test]

@@ -122,9 +122,19 @@ pub struct Run<W: Workload> {
 
 impl<W: Workload> Run<W> {
     pub fn start(workload: W, cluster: &Cluster) -> Run<W> {
+        Run::with(workload, cluster, Timeline::new())
+    }
+
+    pub fn through_gateways(workload: W, gateways: &Cluster) -> Run<W> {
+        let mut timeline = Timeline::new();
+        timeline.has_gateways = true;
+        Run::with(workload, gateways, timeline)
+    }
+
+    fn with(workload: W, cluster: &Cluster, timeline: Timeline) -> Run<W> {
         let stage = Arc::new(Stage {
             workload,
-            timeline: Timeline::new(),
+            timeline,
             addrs: Mutex::new(addrs(&cluster.nodes)),
             history: Mutex::default(),
             anomalies: Mutex::default(),

@@ -194,4 +194,10 @@ mod long {
         // Its lists only grow, so a longer run would spend its time on reading them.
         campaign::run(Mixed, Setup::DEFAULT, Faults::Drawn { due, more: &[], seconds: 0 });
     }
+
+    #[test]
+    fn replies_of_gateways_match_the_final_data_under_all_faults() {
+        let due = &[Fault::Kill, Fault::Replace, Fault::Hang, Fault::Stop, Fault::Move];
+        campaign::run(Mixed, Setup::GATEWAYS, Faults::Drawn { due, more: &[], seconds: 0 });
+    }
 }

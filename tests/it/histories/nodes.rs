@@ -91,15 +91,20 @@ pub struct Setup<'a> {
     pub directives: &'a [&'a str],
     /// Tests that differ in this draw different faults from one seed.
     pub variant: u64,
+    /// Whether clients use gateways, one in each node's zone. No fault may then break their connections.
+    pub has_gateways: bool,
 }
 
 impl Setup<'_> {
     /// What users get.
-    pub const DEFAULT: Self = Setup { links: Links::Direct, directives: &[], variant: 0 };
+    pub const DEFAULT: Self =
+        Setup { links: Links::Direct, directives: &[], variant: 0, has_gateways: false };
+    pub const GATEWAYS: Self = Setup { has_gateways: true, ..Setup::DEFAULT };
 }
 
 pub struct Nodes<'a> {
     pub cluster: Cluster,
+    gateways: Cluster,
     /// The place of each node, and the port at which the others reach it.
     places: Vec<(Place, u16)>,
     setup: Setup<'a>,
@@ -110,13 +115,25 @@ impl<'a> Nodes<'a> {
     /// Starts a cluster, and waits until it has all its copies.
     pub fn start(setup: Setup<'a>) -> Nodes<'a> {
         let base = TempDir::new().expect("a directory");
-        let mut nodes = Nodes { cluster: Cluster { nodes: Vec::new() }, places: Vec::new(), setup, base };
+        let [cluster, gateways] = [(); 2].map(|()| Cluster { nodes: Vec::new() });
+        let mut nodes = Nodes { cluster, gateways, places: Vec::new(), setup, base };
         for node in 0..NODES {
             nodes.places.push(nodes.new_place(node));
             nodes.cluster.nodes.push(nodes.spawn(node, (node > 0).then_some(0)));
         }
         nodes.await_whole("the start");
+        if setup.has_gateways {
+            nodes.gateways.nodes = (0..NODES).map(|node| nodes.spawn_gateway(node)).collect();
+        }
         nodes
+    }
+
+    /// Starts the clients of a `workload`.
+    pub fn run<W: Workload>(&self, workload: W) -> Run<W> {
+        if !self.setup.has_gateways {
+            return Run::start(workload, &self.cluster);
+        }
+        Run::through_gateways(workload, &self.gateways)
     }
 
     /// Has a `fault` happen to the `victim`, reverts it, and waits until the cluster is whole.
@@ -160,7 +177,9 @@ impl<'a> Nodes<'a> {
                 run.await_progress(&self.cluster);
                 self.places[victim] = self.new_place(victim);
                 self.restart(fault, victim, other, 0);
-                run.stage.addrs.lock()[victim] = self.addr(victim);
+                if !self.setup.has_gateways {
+                    run.stage.addrs.lock()[victim] = self.addr(victim);
+                }
                 self.cluster.await_that("the new node serves", || self.cluster.is_spread(NODES));
             }
             Fault::Lose => {
@@ -279,6 +298,9 @@ impl<'a> Nodes<'a> {
             // Some faults end before the rebuild begins, some during it, and some after it.
             command.args(["--cluster-rebuild-delay", "1", "--enable-debug-command", "yes"]);
             place.tell(command.args(self.setup.directives));
+            if self.setup.has_gateways {
+                command.args(["--availability-zone", &format!("zone{node}")]);
+            }
             if *port != place.cluster_port {
                 command.args(["--cluster-announce-bus-port", &port.to_string()]);
             }
@@ -292,6 +314,20 @@ impl<'a> Nodes<'a> {
             }
             sleep_ms(100);
         }
+    }
+
+    fn spawn_gateway(&self, node: usize) -> Server {
+        let (join, zone) = (self.addr(node).to_string(), format!("zone{node}"));
+        let mut args =
+            vec!["--gateway", "yes", "--join", &join, "--availability-zone", &zone, "--workers", "2"];
+        if matches!(self.setup.links, Links::Bridged(_)) {
+            args.extend(["--cluster-secret", network::SECRET]);
+        }
+        let gateway = Server::shoal(&campaign_binary(), &args).expect("it starts");
+        self.cluster.await_that("the gateway serves", || {
+            gateway.connect().line("DBSIZE").is_ok_and(|it| !it.is_error())
+        });
+        gateway
     }
 
     fn addr(&self, node: usize) -> SocketAddr {

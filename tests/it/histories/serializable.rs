@@ -77,6 +77,10 @@ enum Placement {
 }
 
 fn run(placement: Placement, mix: Mix, links: Links) {
+    run_in(placement, mix, Setup { links, ..Setup::DEFAULT });
+}
+
+fn run_in(placement: Placement, mix: Mix, setup: Setup) {
     let sharded = if placement == Placement::Unsharded { "no" } else { "yes" };
     let mut directives = vec!["--region-auto", "no", "--sharded", sharded];
     match mix {
@@ -87,12 +91,12 @@ fn run(placement: Placement, mix: Mix, links: Links) {
     let seconds = campaign::seconds();
     let faults = match mix {
         Mix::Stale => Faults::Drawn { due: &[], more: &[], seconds },
-        _ if matches!(links, Links::Bridged(_)) => {
+        _ if matches!(setup.links, Links::Bridged(_)) => {
             Faults::Drawn { due: Fault::OF_SURROUNDINGS, more: Fault::OF_SURROUNDINGS, seconds }
         }
         _ => Faults::Drawn { due: &[Fault::Kill, Fault::Stop, Fault::Pause], more: Fault::COMMON, seconds },
     };
-    let setup = Setup { links, directives: &directives, variant: placement as u64 };
+    let setup = Setup { directives: &directives, variant: placement as u64, ..setup };
     campaign::run(Lists { placement, mix }, setup, faults);
 }
 
@@ -547,6 +551,22 @@ mod long {
     #[test]
     fn local_reads_are_strictly_serializable_while_distant_regions_come_and_go_under_faults() {
         run(Placement::Changing, Mix::Reading, Links::Distant);
+    }
+
+    #[test]
+    fn lists_are_strictly_serializable_through_gateways_while_regions_come_and_go() {
+        run_in(Placement::Changing, Mix::Even, Setup::GATEWAYS);
+    }
+
+    #[test]
+    fn nearby_reads_of_gateways_are_strictly_serializable_under_faults() {
+        run_in(Placement::Sharded, Mix::Reading, Setup::GATEWAYS);
+    }
+
+    #[test]
+    fn lists_are_strictly_serializable_through_gateways_under_cuts_and_throttling() {
+        let Some(network) = bridge() else { return };
+        run_in(Placement::Sharded, Mix::Even, Setup { links: Links::Bridged(&network), ..Setup::GATEWAYS });
     }
 
     #[test]

@@ -310,3 +310,23 @@ async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_roun
     second.open::<u8, u8>("renamed").await.unwrap();
     assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 renamed db=3"));
 }
+
+#[tokio::test]
+async fn a_gateway_needs_no_directory_and_its_near_cache_hears_of_changes() {
+    let (dir, address) = (TempDir::new().unwrap(), free_address());
+    let node = member(&dir).listen(address).cluster_secret("secret").start().await.unwrap();
+    let gateway = in_time(builder().gateway([address]).cluster_secret("secret").start()).await.unwrap();
+    let near: Cache<String, u32> = gateway.open("counts").await.unwrap();
+    let (near, far) = (near.with_near_cache(1 << 20), node.open::<String, u32>("counts").await.unwrap());
+    for count in 0..3 {
+        far.set("key", &count).await.unwrap();
+        eventually("it sees the change", async || near.get("key").await.unwrap() == Some(count)).await;
+        let hits = near.near_cache_stats().hits;
+        eventually("it keeps the value", async || {
+            near.get("key").await.unwrap() == Some(count) && near.near_cache_stats().hits > hits
+        })
+        .await;
+    }
+    gateway.shutdown().await.unwrap();
+    assert_eq!(far.get("key").await.unwrap(), Some(2));
+}

@@ -38,6 +38,7 @@ const LAYERS: &[&str] = &[
     "admin",
     "node",
     "local",
+    "tools",
     "main",
 ];
 
@@ -63,6 +64,7 @@ const OUTER: &[&str] = &[
     "admin/",
     "node/",
     "local/",
+    "tools/",
 ];
 
 /// The parts of those that the simulation runs, and which therefore have neither.
@@ -85,6 +87,7 @@ const REACH: &[(&str, &[&str])] = &[
             "tls/",
             "worker/",
             "transaction/attempt/commit.rs",
+            "transaction/participant.rs",
             "regions/mod.rs",
             "OUTER",
             "main.rs",

@@ -66,7 +66,9 @@ impl<'s> Session<'s> {
             Mode::Default => String::new(),
             Mode::Broadcast => format!("BCAST PREFIX {PREFIX}"),
             Mode::Redirect => {
-                let other = (node + rng.usize(1..NODES)) % NODES;
+                // An application has only one gateway.
+                let other =
+                    if stage.timeline.has_gateways { node } else { (node + rng.usize(1..NODES)) % NODES };
                 let target = target.insert(stage.connect(other)?.listening());
                 let id = target.ask("CLIENT ID")?.int().expect("a number");
                 target.ask("SUBSCRIBE __redis__:invalidate")?;

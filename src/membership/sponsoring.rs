@@ -1,0 +1,153 @@
+//! A member's side of gateways (`gateway.rs`): grants them leases, and tells them the map and the members' figures.
+//!
+//! Any member does this, so the leader's load does not grow with the number of gateways. A gateway's lease ends no later than the
+//! member's own. So once a member is down, no gateway goes by a map that only this member has vouched for.
+
+pub(super) mod updates;
+
+use super::{Failure, Membership, decode, encode};
+use crate::cluster::gateways::is_gateway;
+use crate::cluster::link::Sender;
+use crate::cluster::metadata::NodeId;
+use crate::state::cluster::gateways::Applied;
+use crate::state::cluster::key_counts::Counts;
+use crate::state::import::Progress;
+use crate::upgrade;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::timeout;
+use updates::{Known, Updates};
+
+/// For how long encoded figures are handed out, in ns.
+const FIGURES_LIFE_NS: u64 = 100_000_000;
+/// How often gateways that have gone are looked for.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A gateway's request for a lease. Add fields only at the end: what follows the known ones is ignored.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Wanted {
+    pub(super) known: Known,
+    pub(super) applied: Applied,
+    pub(super) wants_figures: bool,
+}
+
+/// The answer to [`Wanted`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Grant {
+    /// The length of the lease in ns, counted from the request, or why there is none.
+    pub(super) lease_ns: Result<u64, String>,
+    /// The version of the member's map. The lease holds only with the users of this map, or a later one.
+    pub(super) version: u64,
+    /// An encoded [`Update`](updates::Update); empty if the gateway has this map.
+    pub(super) update: ByteBuf,
+    /// The cluster's time, as Unix time in ns.
+    pub(super) time_ns: Option<i64>,
+    pub(super) leader: Option<NodeId>,
+    pub(super) busy: Vec<NodeId>,
+    /// Encoded [`Figures`]; empty unless they are wanted.
+    pub(super) figures: ByteBuf,
+}
+
+/// What members tell each other directly. A gateway gets it from its sponsor, or each member would have to tell each gateway.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Figures {
+    /// The latest report of each member: see `broadcast/load.rs`.
+    pub(super) loads: Vec<(NodeId, ByteBuf)>,
+    pub(super) key_counts: Counts,
+    pub(super) voters: Vec<NodeId>,
+    pub(super) gateways: usize,
+    pub(super) import: Option<Progress>,
+}
+
+/// What a member has encoded for gateways, as most of them ask for the same.
+#[derive(Default)]
+pub(super) struct Encoded {
+    updates: Updates,
+    /// With the time until which they are handed out.
+    figures: (Vec<u8>, u64),
+}
+
+impl Membership {
+    /// Answers a gateway's request for a lease.
+    pub(super) fn sponsor(&self, link: &Sender, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let (cluster, now_ns) = (&self.state.cluster, self.now_ns());
+        let wanted: Wanted = decode(payload)?;
+        if cluster.is_gateway() || !is_gateway(link.peer().node) || !cluster.is_known_to(&cluster.map()) {
+            return Err("that node is no member of a cluster yet".into());
+        }
+        let lease_ns = self.lease_for_gateway().map_err(String::from);
+        cluster.gateways.note_lease(link, wanted.applied, lease_ns.as_ref().copied().unwrap_or(0), now_ns);
+        // Whoever changes the users after this waits for the lease above.
+        let map = cluster.map();
+        let update = self.encoded.borrow_mut().updates.since(&wanted.known, &map)?;
+        encode(&Grant {
+            lease_ns,
+            version: map.version,
+            update: ByteBuf::from(update),
+            time_ns: cluster.clocks.base_ns().map(|base_ns| base_ns.saturating_add_unsigned(now_ns)),
+            leader: cluster.leader(),
+            busy: map.members.keys().copied().filter(|node| cluster.is_busy(*node, now_ns)).collect(),
+            figures: ByteBuf::from(if wanted.wants_figures { self.figures()? } else { Vec::new() }),
+        })
+    }
+
+    fn lease_for_gateway(&self) -> Result<u64, &'static str> {
+        let cluster = &self.state.cluster;
+        let longest_ns = cluster.stretched_ns(crate::cluster::gateways::LEASE_NS);
+        match cluster.lease_left_ms() {
+            _ if self.is_leaving.get() => Err("the member that was asked is stopping"),
+            _ if upgrade::has_previous(&self.state) => Err("some members run a release without gateways"),
+            // A founder may have yet to share its password.
+            _ if !cluster.is_settled() => Err("the member that was asked is starting"),
+            0 => Err("the member that was asked has no lease itself"),
+            left_ms => Ok(longest_ns.min(left_ms * 1_000_000)),
+        }
+    }
+
+    fn figures(&self) -> Result<Vec<u8>, Failure> {
+        let (state, now_ns) = (&self.state, self.now_ns());
+        let (figures, until_ns) = &mut self.encoded.borrow_mut().figures;
+        if now_ns >= *until_ns {
+            let loads = state.cluster.loads.encoded(now_ns).into_iter();
+            *figures = encode(&Figures {
+                loads: loads.map(|(node, report)| (node, ByteBuf::from(report))).collect(),
+                key_counts: state.key_counts.all(),
+                voters: state.cluster.contact.voters().nodes.iter().copied().collect(),
+                gateways: state.cluster.gateways.count(now_ns),
+                import: state.import_progress().map(|(_, progress)| progress),
+            })?;
+            *until_ns = now_ns + FIGURES_LIFE_NS;
+        }
+        Ok(figures.clone())
+    }
+
+    /// Takes in what a gateway tells of itself.
+    pub(super) fn note_gateway(&self, link: &Sender, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        if !is_gateway(link.peer().node) {
+            return Err("only gateways report".into());
+        }
+        self.state.cluster.gateways.note_profile(link, decode(payload)?, self.now_ns());
+        Ok(Vec::new())
+    }
+
+    /// Tells gateways of each new map, and forgets those that have gone, for ever.
+    pub(super) async fn look_after_gateways(self: Rc<Self>) {
+        let cluster = &self.state.cluster;
+        let mut seen = 0;
+        loop {
+            if timeout(UPKEEP_INTERVAL, cluster.newer(seen)).await.is_ok() {
+                seen = cluster.version();
+                cluster.gateways.tell_news(self.now_ns());
+            }
+            cluster.gateways.forget_silent(self.now_ns());
+            cluster.awaited.forget_silent_gateways(self.now_ns());
+            if cluster.gateways.count(self.now_ns()) == 0 {
+                self.encoded.take();
+            } else {
+                self.encoded.borrow_mut().updates.remember(&cluster.map());
+            }
+        }
+    }
+}

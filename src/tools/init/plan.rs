@@ -1,0 +1,295 @@
+//! The cluster that the command line of `shoal init` describes.
+
+use crate::client::Address;
+use crate::config::{Config, id, value};
+use crate::import::tool::name_and_value;
+use crate::ordered::VecSet;
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
+
+pub(super) const USAGE: &str = "\
+Usage: shoal init [OPTION]... HOST[:PORT][=ZONE]...
+
+Writes a configuration file for each node of a new cluster and for its gateways, with new secrets, and prints
+the next steps. It overwrites nothing.
+
+  HOST[:PORT][=ZONE]  the address of a node, and its availability zone; three nodes or more. With addresses
+                      on 127.0.0.1, all run on this machine, as a trial
+  --for USE,...       what the cluster keeps: sessions, pages, queues (all three)
+  --memory SIZE       the maxmemory of each node (75%, or 256mb in a trial)
+  --dir DIR           where to write the files (the current directory)
+  -h, --help          print this and exit
+
+Example:
+  shoal init --for sessions,pages 10.0.0.1=zone-a 10.0.0.2=zone-b 10.0.0.3=zone-c
+";
+
+pub(super) const DEFAULT_PORT: u16 = 6379;
+/// The distance between a node's port for clients and that for other nodes.
+pub(super) const CLUSTER_PORT_OFFSET: u16 = 10_000;
+/// Fewer nodes have no majority once one has failed.
+const MIN_NODES: usize = 3;
+/// A smaller `maxmemory` has most likely lost its unit.
+const MIN_MEMORY: usize = 32 << 20;
+
+/// What a cluster keeps.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Use {
+    Sessions,
+    Pages,
+    Queues,
+}
+
+impl Use {
+    const ALL: [Use; 3] = [Use::Sessions, Use::Pages, Use::Queues];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Use::Sessions => "sessions",
+            Use::Pages => "pages",
+            Use::Queues => "queues",
+        }
+    }
+
+    fn parse(word: &str) -> Result<Use, String> {
+        let is_meant = |one: &Use| [one.name(), one.name().trim_end_matches('s')].contains(&word);
+        Use::ALL
+            .into_iter()
+            .find(is_meant)
+            .ok_or_else(|| format!("--for takes sessions, pages and queues, not {word:?}"))
+    }
+}
+
+pub(super) struct Machine {
+    /// `node1` for the first.
+    pub(super) name: String,
+    pub(super) address: Address,
+    /// Empty if there are no zones.
+    pub(super) zone: String,
+}
+
+impl Machine {
+    fn parse(number: usize, word: &str) -> Result<Machine, String> {
+        let (place, zone) = word.split_once('=').unwrap_or((word, ""));
+        let has_port = place.contains(':') && !place.ends_with(']') && place.parse::<Ipv6Addr>().is_err();
+        let address =
+            Address::parse(&if has_port { place.into() } else { format!("{place}:{DEFAULT_PORT}") })
+                .filter(|address| value::is_host(&address.host) && address.port != 0)
+                .filter(|address| !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()))
+                // No name consists of numbers.
+                .filter(|address| {
+                    address.host.parse::<IpAddr>().is_ok() || address.host.contains(char::is_alphabetic)
+                })
+                .ok_or_else(|| format!("{word:?} is no address of a machine: write HOST[:PORT][=ZONE]"))?;
+        if address.port.checked_add(CLUSTER_PORT_OFFSET).is_none() {
+            return Err(format!(
+                "{address}: choose a lower port, as a node also needs port + {CLUSTER_PORT_OFFSET}"
+            ));
+        }
+        if !zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+            return Err(format!("the zone {zone:?} may have only letters, digits, '-', '_' and '.'"));
+        }
+        Ok(Machine { name: format!("node{number}"), address, zone: zone.into() })
+    }
+
+    fn is_local(&self) -> bool {
+        let host = &self.address.host;
+        host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    fn ports(&self) -> [u16; 2] {
+        [self.address.port, self.address.port + CLUSTER_PORT_OFFSET]
+    }
+}
+
+pub(super) struct Plan {
+    pub(super) nodes: Vec<Machine>,
+    pub(super) uses: VecSet<Use>,
+    memory: Option<String>,
+    /// The absolute path of the directory for the files.
+    pub(super) dir: PathBuf,
+}
+
+impl Plan {
+    /// Parses the arguments after `init`; `None` if they ask for help.
+    pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Plan>, String> {
+        let (mut args, mut nodes_before_uses) = (args.into_iter(), 0);
+        let mut plan = Plan { nodes: Vec::new(), uses: VecSet::new(), memory: None, dir: ".".into() };
+        while let Some(arg) = args.next() {
+            match &*arg.to_string_lossy() {
+                "-h" | "--help" => return Ok(None),
+                "--dir" => plan.dir = args.next().ok_or("--dir needs a directory")?.into(),
+                option if option.starts_with('-') => {
+                    let (name, value) =
+                        name_and_value(option, || Some(args.next()?.to_string_lossy().into()));
+                    nodes_before_uses = if name == "--for" { plan.nodes.len() } else { 0 };
+                    plan.set(name, value)?;
+                }
+                word if value::listed(&[word]).any(|word| Use::parse(word).is_ok()) => {
+                    return Err(format!(
+                        "{word:?} is no address: write --for sessions,pages,queues without spaces"
+                    ));
+                }
+                // It may be a mistyped use.
+                word if !plan.nodes.is_empty() && plan.nodes.len() == nodes_before_uses => {
+                    return Err(format!(
+                        "write the addresses before or after --for, and its uses without spaces: {word:?}"
+                    ));
+                }
+                list => {
+                    for word in value::listed(&[list]) {
+                        plan.nodes.push(Machine::parse(plan.nodes.len() + 1, word)?);
+                    }
+                }
+            }
+        }
+        if plan.uses.is_empty() {
+            plan.uses.extend(Use::ALL);
+        }
+        plan.dir = std::path::absolute(&plan.dir).map_err(|error| format!("--dir: {error}"))?;
+        plan.check().map(|()| Some(plan))
+    }
+
+    fn set(&mut self, name: &str, value: String) -> Result<(), String> {
+        match name {
+            "--for" | "--memory" if value.is_empty() => return Err(format!("{name} needs a value")),
+            "--for" => {
+                for word in value::listed(&[&value]) {
+                    self.uses.insert(Use::parse(word)?);
+                }
+            }
+            "--memory"
+                if Config::default()
+                    .set("maxmemory", &value)
+                    .is_ok_and(|it| it.size(id::MAXMEMORY) >= MIN_MEMORY) =>
+            {
+                self.memory = Some(value)
+            }
+            "--memory" => {
+                return Err(format!(
+                    "--memory takes a size such as 4gb or 75%, and at least 32mb, not {value:?}"
+                ));
+            }
+            "--dir" => self.dir = value.into(),
+            _ => return Err(format!("unknown option {name:?}: see 'shoal init --help'")),
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let nodes = &self.nodes;
+        if nodes.len() < MIN_NODES {
+            return Err(format!(
+                "give the addresses of {MIN_NODES} nodes or more, as fewer cannot outlive the loss of one: see 'shoal init --help'"
+            ));
+        }
+        if nodes.iter().any(|node| node.zone.is_empty() != nodes[0].zone.is_empty()) {
+            return Err("give a zone for all nodes, or for none".into());
+        }
+        if nodes.iter().any(|node| node.is_local() != self.is_trial()) {
+            return Err("other machines cannot reach a node at an address such as 127.0.0.1".into());
+        }
+        let mut taken = VecSet::new();
+        for (host, port) in nodes.iter().flat_map(|node| node.ports().map(|port| (&node.address.host, port)))
+        {
+            if !taken.insert((host.to_ascii_lowercase().replace("localhost", "127.0.0.1"), port)) {
+                return Err(format!("two nodes would need port {port} of {host}"));
+            }
+        }
+        match nodes.iter().find(|node| self.shares_machine(node)) {
+            Some(node) if !self.is_trial() => Err(format!(
+                "give each node a machine of its own, or they fail together: {} is named twice",
+                node.address.host
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn shares_machine(&self, node: &Machine) -> bool {
+        self.nodes.iter().filter(|other| other.address.host.eq_ignore_ascii_case(&node.address.host)).count()
+            > 1
+    }
+
+    /// Whether all nodes run on this machine.
+    pub(super) fn is_trial(&self) -> bool {
+        self.nodes[0].is_local()
+    }
+
+    /// Where `node` keeps its data in a trial.
+    pub(super) fn trial_dir(&self, node: &Machine) -> Option<PathBuf> {
+        self.is_trial().then(|| self.dir.join(&node.name))
+    }
+
+    pub(super) fn memory(&self) -> &str {
+        self.memory.as_deref().unwrap_or(if self.is_trial() { "256mb" } else { "75%" })
+    }
+
+    /// The zones; one without a name if there are none.
+    pub(super) fn zones(&self) -> VecSet<&str> {
+        self.nodes.iter().map(|node| node.zone.as_str()).collect()
+    }
+
+    /// The port of gateways: the usual one, unless a node of a trial has that.
+    pub(super) fn gateway_port(&self) -> u16 {
+        let is_taken =
+            |port: &u16| self.is_trial() && self.nodes.iter().any(|node| node.ports().contains(port));
+        (DEFAULT_PORT..).find(|port| !is_taken(port)).unwrap_or(DEFAULT_PORT)
+    }
+
+    /// The database for a `purpose`. Pages or queues that are alone may use any, so programs need not choose.
+    pub(super) fn database(&self, purpose: Use) -> usize {
+        match purpose {
+            Use::Sessions => 1,
+            _ if self.uses.len() == 1 => 0,
+            Use::Pages => 2,
+            Use::Queues => 3,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_could_not_work_is_refused() {
+        for (line, complaint) in [
+            ("a b", "3 nodes or more"),
+            ("a b a", "port 6379 of a"),
+            ("a b A:7000", "a machine of its own"),
+            ("127.0.0.1:1 127.0.0.1:2 127.0.0.1:10001", "port 10001"),
+            ("a=x b=y c", "for all nodes"),
+            ("a=x b=y c=../z", "may have only"),
+            ("a b 127.0.0.1", "cannot reach"),
+            ("a b 0.0.0.0", "no address"),
+            ("a b redis://c", "no address"),
+            ("a b c\nport", "no address"),
+            ("a b c:60000", "lower port"),
+            ("a b c --for cats", "not \"cats\""),
+            ("a b c --memory lots", "a size"),
+            ("a b c --for", "needs a value"),
+            ("a b c --for sessions pages", "without spaces"),
+            ("a b c --for sessions queus", "write the addresses before"),
+            ("7001 7002 7003", "no address"),
+            ("10.0.0.1 10.0.0.2 10.0.0.300", "no address"),
+            ("a b c --memory 4", "a size"),
+            ("localhost:1 127.0.0.1:1 127.0.0.1:2", "port 1 of"),
+        ] {
+            let refusal = Plan::parse(line.split(' ').map(OsString::from)).err().unwrap_or_default();
+            assert!(refusal.contains(complaint), "{line}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn lists_are_taken_as_people_write_them() {
+        let args = "--for session,pages a,b:7000, ::2".split(' ').map(OsString::from);
+        let plan = Plan::parse(args).unwrap().unwrap();
+        assert!(plan.uses.iter().eq(&[Use::Sessions, Use::Pages]));
+        assert!(plan.nodes.iter().map(|node| node.address.to_string()).eq([
+            "a:6379",
+            "b:7000",
+            "[::2]:6379"
+        ]));
+    }
+}
