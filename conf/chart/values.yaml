@@ -79,7 +79,21 @@ service:
   # the addresses that state-server-allow checks.
   stateServer: false
 
-# Admits only the nodes to the cluster port, and only these peers to the others. Each list is the `from` of a NetworkPolicy,
+# Gateways hide the failure of any node from their clients: see docs/gateway.md. Their pods can read the cluster's secret.
+gateway:
+  # Makes a patch that gives an application's pods a gateway at 127.0.0.1.
+  sidecar: false
+  # Runs one on each machine. The service NAME-gateway leads a client to that of its own.
+  daemonSet: false
+  nodeSelector: {}
+  tolerations: []
+  # Further directives, such as workers.
+  config: {}
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+    limits: {memory: 1Gi}
+
+# Admits only the nodes and gateways to the cluster port, and only these peers to the others. Each list is the `from` of a NetworkPolicy,
 # but an empty one admits nobody. `podSelector: {}` means all pods of this namespace.
 networkPolicy:
   enabled: false

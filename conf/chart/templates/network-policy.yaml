@@ -21,8 +21,38 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "shoal.selector" . | nindent 14 }}
-    {{- range $group, $ports := $groups }}
-    {{- $peers := get $.Values.networkPolicy $group }}
+    {{- if or (.Values.gateway).sidecar (.Values.gateway).daemonSet }}
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "shoal.gatewayLabel" . | nindent 14 }}
+      ports:
+        - port: 16379
+    {{- end }}
+    {{- include "shoal.admitted" (list . $groups) }}
+{{- if (.Values.gateway).daemonSet }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "shoal.gatewayName" . }}
+  labels:
+    {{- include "shoal.selector" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: {{ include "shoal.gatewayName" . }}
+  policyTypes: [Ingress]
+  ingress:
+    {{- include "shoal.admitted" (list . $groups) }}
+{{- end }}
+{{- end }}
+
+{{- /* The rules for clients. The argument is a list of the chart's context, and the ports of each group. */}}
+{{- define "shoal.admitted" }}
+    {{- $values := (first .).Values }}
+    {{- range $group, $ports := last . }}
+    {{- $peers := get $values.networkPolicy $group }}
     {{- /* A rule without peers would admit everybody, and one without ports would open all. */}}
     {{- if and $peers $ports }}
     - from:

@@ -121,6 +121,7 @@ pub fn everything() -> Value {
         "persistence": {"appendonly": true, "save": "3600 1"},
         "tls": {"enabled": true, "authClients": true, "certificate": "a", "key": "b", "authority": "c"},
         "serviceMonitor": {"enabled": true, "labels": {"release": "1"}}, "alertRules": {"enabled": true},
+        "gateway": {"sidecar": true, "daemonSet": true, "config": {"workers": 2}},
         "service": {"stateServer": true}, "networkPolicy": {"enabled": true},
         "nodeSelector": {"cache": "true"}, "tolerations": [{"operator": "Exists"}],
         "podLabels": {"team": "007"}, "podAnnotations": {"note": "a: \"b\""},

@@ -57,6 +57,39 @@ fn the_chart_passes_the_lint_and_monitors_its_own_pods() {
 }
 
 #[test]
+fn both_kinds_of_gateway_follow_a_cluster_with_the_secret_of_the_chart() {
+    let Some(helm) = Helm::new() else { return };
+    let gateways = json!({"sidecar": true, "daemonSet": true});
+    let values = json!({"clusterSecret": "se cret", "passwords": ["word"], "gateway": gateways});
+    let objects = helm.render(&values).expect("valid");
+    let file = helm.dir.join("gateway.conf");
+    fs::write(&file, &objects.files("shoal-gateway")[0].1).expect("written");
+    let config = shoal::config::Config::load(&file).expect("valid");
+    assert!(config.text(shoal::config::id::JOIN).starts_with("shoal-0.shoal-nodes:6379@16379 "));
+
+    let node = harness::cluster::member_with(None, &["--cluster-secret", "se cret"]);
+    let patch =
+        YamlLoader::load_from_str(word(&objects.get("ConfigMap", "shoal-gateway")["data"]["sidecar"]));
+    let (sidecar, daemon) = (&patch.expect("YAML")[0], objects.get("DaemonSet", "shoal-gateway"));
+    for (owner, kind) in [(sidecar, "initContainers"), (daemon, "containers")] {
+        let pod = &owner["spec"]["template"];
+        assert_eq!(word(&pod["metadata"]["labels"]["shoal-gateway"]), "shoal");
+        assert_eq!(
+            word(&named(&pod["spec"]["volumes"], "shoal-config")["secret"]["secretName"]),
+            "shoal-gateway"
+        );
+        let here = |arg| word(arg).replace("/etc/shoal-config/shoal.conf", &file.to_string_lossy());
+        let args = list(&named(&pod["spec"][kind], "shoal-gateway")["args"]).iter().map(here);
+        // The test has its own ports.
+        let mut args = Vec::from_iter(args.filter(|arg| !arg.contains("port=")));
+        args.push(format!("--join={}", node.resp_addr()));
+        let gateway = harness::node(&Vec::from_iter(args.iter().map(String::as_str)));
+        assert_eq!(says(&mut gateway.connect(), &format!("SET {kind} 1")), "+OK");
+    }
+    assert_eq!(says(&mut node.connect(), "DBSIZE"), ":2");
+}
+
+#[test]
 fn values_reach_a_node_as_they_were_written() {
     const ODD: &str = " it's \"a\" \\n $(POD_IP) {{ x }} # é\u{2028}<no value>\t\nport 1 ";
     let Some(helm) = Helm::new() else { return };
@@ -144,7 +177,7 @@ fn the_state_server_is_reached_only_if_asked() {
     };
     for is_asked in [false, true] {
         let mut values = everything();
-        let mut admitted = vec![vec![9121], vec![11212, 11443, 6390, 6380, 26379]];
+        let mut admitted = vec![vec![16379], vec![9121], vec![11212, 11443, 6390, 6380, 26379]];
         if is_asked {
             values["networkPolicy"]["stateServer"] = json!([{"ipBlock": {"cidr": "10.0.1.0/24"}}]);
             admitted.push(vec![42424]);
