@@ -5,7 +5,6 @@ Each node has a network namespace, as in haproxy.py, and is lost in turn. The ga
 
 import os
 import sys
-import threading
 import unittest
 from pathlib import Path
 
@@ -14,9 +13,8 @@ import java_stage
 import redis
 import stage
 from haproxy import NODES
-from java_sessions import Crowd, killed, silent, stopped
+from java_sessions import VisitedSites, killed, silent, stopped
 from stage import SITES
-from visitors import AllSites, Stopwatch, pool
 
 URL = "redis://:secret@127.0.0.1:6379/1"
 RECIPES = {
@@ -68,32 +66,14 @@ config.session_store :cache_store, cache: sessions, key: "_session", expire_afte
 }
 
 
-class Faults(AllSites):
-    def await_all_users(self):
-        def are_served(site):
-            if self.visits[site].done():
-                raise self.visits[site].exception()
-            return len(self.crowds[site].served) == Crowd.SIZE
-
-        for crowd in self.crowds.values():
-            crowd.served = set()
-        for site in SITES:
-            stage.eventually(lambda site=site: are_served(site), f"{site.heading} serves all users")
-
+class Faults(VisitedSites):
     def check_that_no_request_fails(self, cause, lost):
-        stopwatch, is_over = Stopwatch(), threading.Event()
-        self.addCleanup(is_over.set)
-        self.crowds = {site: Crowd(site) for site in SITES}
-        self.visits = {
-            site: pool.submit(crowd.keep_visiting, stopwatch, is_over) for site, crowd in self.crowds.items()
-        }
-        for number in NODES:
-            with lost(number):
+        with self.crowds_at(SITES) as stopwatch:
+            for number in NODES:
+                with lost(number):
+                    self.await_all_users()
+                java_stage.await_nodes()
                 self.await_all_users()
-            java_stage.await_nodes()
-            self.await_all_users()
-        is_over.set()
-        self.on_all(lambda site: self.visits[site].result())
         stopwatch.report(f"gateway, {cause}")
         self.assertEqual(stopwatch.failures, [])
 

@@ -173,8 +173,22 @@ class Crowd:
                 is_over.wait(self.PAUSE_S)
 
 
-@unittest.skipIf(IS_REDIS, "Redis is started without replicas")
-class Faults(AllSites):
+class VisitedSites(AllSites):
+    """A test case with a crowd at each site."""
+
+    @contextmanager
+    def crowds_at(self, sites):
+        """Has the crowds visit until the block ends. Yields the stopwatch of their requests."""
+        stopwatch, is_over = Stopwatch(sites), threading.Event()
+        self.addCleanup(is_over.set)
+        self.crowds = {site: Crowd(site) for site in sites}
+        self.visits = {
+            site: pool.submit(crowd.keep_visiting, stopwatch, is_over) for site, crowd in self.crowds.items()
+        }
+        yield stopwatch
+        is_over.set()
+        self.on_all(lambda site: self.visits[site].result(), sites)
+
     def await_all_users(self):
         def are_served(site):
             if self.visits[site].done():
@@ -183,9 +197,12 @@ class Faults(AllSites):
 
         for crowd in self.crowds.values():
             crowd.served = set()
-        for site in SITES:
+        for site in self.crowds:
             stage.eventually(lambda site=site: are_served(site), f"{site.heading} serves all users")
 
+
+@unittest.skipIf(IS_REDIS, "Redis is started without replicas")
+class Faults(VisitedSites):
     def await_events(self, site):
         user = new_name()
 
@@ -207,24 +224,16 @@ class Faults(AllSites):
 
     def check_that_nobody_is_logged_out(self, cause, lost):
         java_stage.await_nodes()
-        stopwatch = Stopwatch(SITES)
-        is_over = threading.Event()
-        self.addCleanup(is_over.set)
-        self.crowds = {site: Crowd(site) for site in SITES}
-        self.visits = {
-            site: pool.submit(crowd.keep_visiting, stopwatch, is_over) for site, crowd in self.crowds.items()
-        }
-        # So each connection loses its node, whichever that is.
-        for number in NODES:
-            cached = cached_answers(PLAIN[0])
-            with lost(number):
+        with self.crowds_at(SITES) as stopwatch:
+            # So each connection loses its node, whichever that is.
+            for number in NODES:
+                cached = cached_answers(PLAIN[0])
+                with lost(number):
+                    self.await_all_users()
+                    self.on_all(self.await_events, INDEXED)
+                    self.check_cache(cached)
+                java_stage.await_nodes()
                 self.await_all_users()
-                self.on_all(self.await_events, INDEXED)
-                self.check_cache(cached)
-            java_stage.await_nodes()
-            self.await_all_users()
-        is_over.set()
-        self.on_all(lambda site: self.visits[site].result(), SITES)
         stopwatch.report(cause)
         self.assertEqual(set(stopwatch.failures) & set(TOMCAT), set(), "Redisson repeats its commands")
 
