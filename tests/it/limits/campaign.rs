@@ -1,9 +1,9 @@
-//! Sends drawn requests to nodes with a memory limit of 300 MB. No node may end, or have more than that resident, and each
-//! must start again from its log. CONTRIBUTING.md lists the variables.
+//! Sends drawn requests to nodes with a memory limit of 300 MB, or to a gateway with that limit before them. None may end, or have
+//! more than that resident, and each must start again from its log. CONTRIBUTING.md lists the variables.
 
-use super::capped_cluster;
 use super::crowds::{ask_and_stall, ask_at_once};
 use super::requests::{self, Known, Requests, Words, words};
+use super::{capped, capped_cluster, figure};
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::{eventually_within, text};
 use shoal_testkit::Server;
@@ -20,6 +20,8 @@ const LIMIT_MB: u64 = 300;
 const ULIMIT_MB: u64 = (LIMIT_MB + 64) * 4 / 3;
 /// How many connections stay open without reading.
 const LINGERING: usize = 24;
+/// How much more memory than at its start a gateway may use once its clients have gone.
+const KEPT_MB: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(120);
 const SETTINGS: [&[&str]; 3] =
     [&[], &["--maxmemory", "75%"], &["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru"]];
@@ -31,11 +33,17 @@ fn variable(name: &str) -> Option<u64> {
 fn run(seed: u64) {
     let settings = SETTINGS[seed as usize % 3];
     let args = [&["--appendonly", "yes", "--cluster-lease-time", "5000"], settings].concat();
-    let mut cluster = capped_cluster(&vec![ULIMIT_MB; if seed.is_multiple_of(2) { 1 } else { 3 }], &args);
+    let has_gateway = seed % 9 >= 6;
+    let members = if seed.is_multiple_of(2) && !has_gateway { 1 } else { 3 };
+    let mut cluster = capped_cluster(&vec![ULIMIT_MB; members], &args);
+    // Among the nodes, it gets all their checks.
+    cluster.nodes.extend(has_gateway.then(|| capped_gateway(&cluster)));
+    let gateway = cluster.nodes.get(members).map(|gateway| (gateway, used_mb(gateway)));
     let commands = requests::commands(&mut cluster.nodes[0].connect());
     let (is_over, sent) = (AtomicBool::new(false), AtomicUsize::new(0));
     let mut campaign = Campaign {
         nodes: &cluster.nodes,
+        entrances: &cluster.nodes[if has_gateway { members } else { 0 }..],
         requests: Requests::new(seed),
         lingering: VecDeque::new(),
         story: Vec::new(),
@@ -72,11 +80,32 @@ fn run(seed: u64) {
         "a bystander has waited too long, at line {before} of:\n{}",
         story.join("\n")
     );
+    if let Some((gateway, before_mb)) = gateway {
+        // It keeps the scripts of EVAL, and nothing else.
+        assert!(!gateway.connect().line("SCRIPT FLUSH").unwrap().is_error());
+        let what = format!("seed {seed}: the gateway gives its memory back");
+        eventually_within(PATIENCE, &what, || used_mb(gateway) <= before_mb + KEPT_MB);
+    }
     start_again(&mut cluster, seed);
+}
+
+fn capped_gateway(cluster: &Cluster) -> Server {
+    let gateway =
+        capped(ULIMIT_MB, &["--gateway", "yes", "--join", &cluster.nodes[0].resp_addr().to_string()]);
+    cluster.await_that("the gateway serves", || {
+        gateway.connect().line("DBSIZE").is_ok_and(|reply| !reply.is_error())
+    });
+    gateway
+}
+
+fn used_mb(node: &Server) -> usize {
+    figure(&mut node.connect(), "used_memory") >> 20
 }
 
 struct Campaign<'n> {
     nodes: &'n [Server],
+    /// Those of them that get the requests.
+    entrances: &'n [Server],
     requests: Requests,
     lingering: VecDeque<TcpStream>,
     /// What has been sent, and how much of it got no error.
@@ -135,7 +164,7 @@ impl Campaign<'_> {
             reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "$"]).unwrap();
             reader
         };
-        let _readers = Vec::from_iter(self.nodes.iter().cycle().take(300).map(wait));
+        let _readers = Vec::from_iter(self.entrances.iter().cycle().take(300).map(wait));
         let entry = [words("XADD news MAXLEN 1 * text"), vec![self.requests.blob()]].concat();
         self.send(&[entry], true);
     }
@@ -167,7 +196,7 @@ impl Campaign<'_> {
             requests = [vec![words("MULTI")], requests, vec![words("EXEC")]].concat();
         }
         let request = Vec::from_iter(requests.iter().map(|words| encode(words))).concat();
-        let addr = self.nodes[self.requests.rng.usize(..self.nodes.len())].resp_addr();
+        let addr = self.entrances[self.requests.rng.usize(..self.entrances.len())].resp_addr();
         let stalled = ask_and_stall(addr, &request, count / 8);
         for outcome in ask_at_once(addr, &request, count - stalled.len()) {
             let is_late = outcome.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
@@ -217,7 +246,7 @@ impl Campaign<'_> {
             verb => format!("{verb}{}\r\n", format!(" {key}").repeat(40)).into(),
         };
         self.story.push(format!("memcached: {}", request[..request.len().min(40)].escape_ascii()));
-        let node = &self.nodes[self.requests.rng.usize(..self.nodes.len())];
+        let node = &self.entrances[self.requests.rng.usize(..self.entrances.len())];
         self.exchange(node.memcached_addr(), &request, true);
     }
 
@@ -232,7 +261,7 @@ impl Campaign<'_> {
         let (lines, how) =
             (Vec::from_iter(requests.iter().take(2).map(line)), if reads { "" } else { ", unread" });
         self.story.push(format!("{}; {} in all{how}", lines.join("; "), requests.len()));
-        let node = &self.nodes[self.requests.rng.usize(..self.nodes.len())];
+        let node = &self.entrances[self.requests.rng.usize(..self.entrances.len())];
         self.exchange(
             node.resp_addr(),
             &Vec::from_iter(requests.iter().map(|words| encode(words))).concat(),
@@ -364,8 +393,8 @@ mod long {
     fn drawn_requests_end_no_node() {
         let (first, began) = (variable("FIRST").unwrap_or(0), Instant::now());
         let duration = Duration::from_secs(variable("SECONDS").unwrap_or(0));
-        // Six seeds in a row have each setting on one node and on three.
-        let last = first + variable("SEEDS").unwrap_or(6);
+        // The first nine seeds have each setting on one node, on three, and on three behind a gateway.
+        let last = first + variable("SEEDS").unwrap_or(9);
         (first..).take_while(|seed| *seed < last || began.elapsed() < duration).for_each(run);
     }
 }
