@@ -3,7 +3,9 @@
 mod commands;
 mod costs;
 mod failures;
+mod held_up;
 mod messages;
+mod uses;
 
 use std::path::Path;
 

@@ -23,7 +23,7 @@ use shoal_testkit::resp::{Client, encode};
 use std::net::SocketAddr;
 
 /// Directives with which no stall of the machine decides a test.
-const PATIENT: [&str; 4] = ["--upstream-timeout", "8000", "--cluster-lease-time", "3000"];
+pub const PATIENT: [&str; 4] = ["--upstream-timeout", "8000", "--cluster-lease-time", "3000"];
 
 const COPY: &str = "CONFIG SET upstream-writes copy";
 /// Has all keys copied over those of the servers.
@@ -34,7 +34,7 @@ fn memcached() -> Server {
     Server::memcached(&["-t", "1"]).unwrap_or_else(|_| stand_in("memcached"))
 }
 
-fn redis() -> Server {
+pub fn redis() -> Server {
     Server::redis(&[]).unwrap_or_else(|_| stand_in("redis-server"))
 }
 
@@ -113,7 +113,7 @@ fn evict(nodes: &[Server], kept: i64) {
     nodes.iter().for_each(|node| run(node, &["CONFIG SET maxmemory 0"]));
 }
 
-fn await_sync(nodes: &[Server]) {
+pub fn await_sync(nodes: &[Server]) {
     eventually("upstream has everything", || nodes.iter().all(|node| figure(node, "in_sync") == 1.0));
 }
 

@@ -20,6 +20,7 @@ struct Settings {
     times: Times,
     /// Each with the id of the node on whose connections it lies.
     traps: Vec<(u64, Trap)>,
+    sprung: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -43,12 +44,17 @@ impl Speed {
     /// A `delay` without a limit on the bandwidth.
     pub fn new(delay: Duration) -> Speed {
         let times = Times { delay, ..Times::default() };
-        Speed(Arc::new(Mutex::new(Settings { times, traps: Vec::new() })))
+        Speed(Arc::new(Mutex::new(Settings { times, ..Settings::default() })))
     }
 
     /// Changes the speed of all connections.
     pub fn set(&self, delay: Duration, per_byte: Duration) {
         self.0.lock().expect("no thread panics").times = Times { delay, per_byte };
+    }
+
+    /// How often data have fallen into a trap.
+    pub fn sprung(&self) -> usize {
+        self.0.lock().expect("no thread panics").sprung
     }
 }
 
@@ -58,7 +64,8 @@ impl Trap {
         for ((_, speed), (opener, _)) in [(ends[0], ends[1]), (ends[1], ends[0])] {
             let status = opener.connect().line("CLUSTER STATUS").expect("a reply");
             let status = String::from_utf8_lossy(status.text().unwrap_or_default());
-            let id = status.split_once("this is node ").map(|(_, rest)| u64::from_str_radix(&rest[..16], 16));
+            let named = status.split_once("this is node ").or_else(|| status.split_once("this is gateway "));
+            let id = named.map(|(_, rest)| u64::from_str_radix(&rest[..16], 16));
             let id = id.and_then(Result::ok).expect("a node names itself");
             speed.0.lock().expect("no thread panics").traps.push((id, self));
         }
@@ -112,12 +119,13 @@ fn carry(mut from: TcpStream, mut to: TcpStream, speed: Speed, greeting: Arc<Mut
             let (data, mut greeting) = (&buffer[..read], greeting.lock().expect("no thread panics"));
             let missing = GREETING_BYTES - greeting.len();
             greeting.extend(data.iter().take(missing));
-            let Settings { times: Times { delay, per_byte }, traps } =
-                &*speed.0.lock().expect("no thread panics");
+            let Settings { times: Times { delay, per_byte }, traps, sprung } =
+                &mut *speed.0.lock().expect("no thread panics");
             let is_sprung = |(opener, trap): &&(u64, Trap)| {
                 contains(&greeting, &opener.to_le_bytes()) && contains(data, trap.word.as_bytes())
             };
             let trap = traps.iter().find(is_sprung).map(|(_, trap)| trap);
+            *sprung += usize::from(trap.is_some());
             let passes = free.max(Instant::now()) + *per_byte * read as u32;
             free = passes + trap.map_or(Duration::ZERO, |trap| trap.time);
             let leaves = if trap.is_some_and(|trap| trap.lets_pass) { passes } else { free };
