@@ -103,7 +103,7 @@ impl Client {
     }
 
     fn hears_other_nodes(&self, state: &State) -> bool {
-        !self.shared.has_flag(client_flag::SENTINEL) && !state.upstreams.is_proxied(self.db)
+        !self.shared.has_flag(client_flag::SENTINEL) && !state.upstreams.is_proxied_to_redis(self.db)
     }
 
     /// Whether its first subscription has to wait, which is then arranged. A node that was given up still gets scraps of earlier
