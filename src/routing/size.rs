@@ -192,7 +192,9 @@ pub(super) fn keep(
     // Other writes get more room than reads, which can be repeated.
     let may_write = || request.parts.iter().any(|part| !part.is_repeatable);
     let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
-    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || is_only_copy() {
+    // A pipeline is not one request: its answers may take the whole budget.
+    let is_within_budget = || memory::may_copy(answer.len()) && !memory::is_taken_by_others(0);
+    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || is_within_budget() || is_only_copy() {
         *held += answer.len();
         if answer.len() > MAX_SHORT_BYTES {
             client.request.relayed_bytes += answer.len();
