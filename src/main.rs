@@ -8,8 +8,21 @@ use shoal::{Node, Signals, memory, process};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use std::vec::IntoIter;
 
-const SUBCOMMANDS: [&str; 6] = ["compare", "health", "init", "local", "restore", "status"];
+/// Runs a subcommand with the arguments after its name.
+type Subcommand = fn(IntoIter<OsString>) -> ExitCode;
+
+const SUBCOMMANDS: [(&str, Subcommand); 6] = [
+    ("compare", shoal::import::compare::run),
+    ("health", shoal::node::health::check),
+    ("init", shoal::tools::init::run),
+    ("local", run_local),
+    ("restore", shoal::import::restore::run),
+    ("status", shoal::tools::status::run),
+];
+/// The image's entry point puts this file before a container's command.
+const FILE_OF_IMAGE: &str = "/etc/shoal.conf";
 
 #[global_allocator]
 static ALLOCATOR: memory::Counting<memory::Mimalloc> = memory::Counting(memory::Mimalloc);
@@ -20,22 +33,11 @@ fn main() -> ExitCode {
     }
     // SAFETY: no thread has been started, and nothing else reads the arguments.
     let mut args = unsafe { process::title::take_arguments() };
+    skip_entry_point(&mut args);
     spell_out(&mut args);
-    let of_subcommand = |name| {
+    if let Some((name, run)) = args.first().and_then(subcommand) {
         process::title::show_subcommand(name);
-        args.iter().skip(1).cloned()
-    };
-    match args.first().and_then(|word| word.to_str()) {
-        Some(name @ "compare") => return shoal::import::compare::run(of_subcommand(name)),
-        Some(name @ "restore") => return shoal::import::restore::run(of_subcommand(name)),
-        Some(name @ "health") => return shoal::node::health::check(of_subcommand(name)),
-        Some(name @ "init") => return shoal::tools::init::run(of_subcommand(name)),
-        Some(name @ "status") => return shoal::tools::status::run(of_subcommand(name)),
-        Some(name @ "local") => {
-            take_the_heap();
-            return shoal::local::run(of_subcommand(name));
-        }
-        _ => {}
+        return run(args.split_off(1).into_iter());
     }
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -51,6 +53,21 @@ fn main() -> ExitCode {
     }
 }
 
+fn subcommand(word: &OsString) -> Option<(&'static str, Subcommand)> {
+    SUBCOMMANDS.into_iter().find(|(name, _)| word == name)
+}
+
+/// Drops the image's file if the container's command runs no node.
+fn skip_entry_point(args: &mut Vec<OsString>) {
+    let start = 1 + usize::from(args.get(1).is_some_and(|word| word == "shoal"));
+    let is_command = |word: &OsString| {
+        (subcommand(word).is_some() || word == "help" || word == "version") && !Path::new(word).is_file()
+    };
+    if args.get(start).is_some_and(is_command) && args[0] == FILE_OF_IMAGE {
+        args.drain(..start);
+    }
+}
+
 /// Turns `help`, `help SUBCOMMAND` and `version` into the options that they stand for, unless a file has that name.
 fn spell_out(args: &mut [OsString]) {
     let is = |word: &str| args.first().is_some_and(|first| first == word && !Path::new(first).is_file());
@@ -58,10 +75,10 @@ fn spell_out(args: &mut [OsString]) {
         args[0] = "--version".into();
     } else if is("help") {
         args[0] = "--help".into();
-        if let [help, subcommand] = args
-            && SUBCOMMANDS.iter().any(|name| subcommand == name)
+        if let [help, word] = args
+            && subcommand(word).is_some()
         {
-            std::mem::swap(help, subcommand);
+            std::mem::swap(help, word);
         }
     }
 }
@@ -71,6 +88,11 @@ fn take_the_heap() {
     memory::dedicate();
     // SAFETY: that is the global allocator, no thread has been started, and nothing large is allocated.
     unsafe { memory::Mimalloc::install() };
+}
+
+fn run_local(args: IntoIter<OsString>) -> ExitCode {
+    take_the_heap();
+    shoal::local::run(args)
 }
 
 fn run(args: Vec<OsString>) -> Result<(), Error> {

@@ -29,7 +29,7 @@ use crate::state::pubsub::notice::Item;
 use crate::state::replication::catch_up::{self, Cause, Query};
 use crate::state::replication::completions::{Attempt, Began, Completions, Found};
 use crate::state::transaction::{Answer, TransactionId, encode};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 /// The answer to a step of a two-phase commit. The coordinator undoes its attempt, and chooses the protocol anew after 50 ms.
 ///
@@ -90,12 +90,25 @@ pub(crate) fn has_previous(state: &State) -> bool {
     state.cluster.has_previous.load(Relaxed)
 }
 
+/// Whether [`has_previous`] can be trusted: since its start, this node has once had reports of all members that are up.
+pub(crate) fn knows_releases(state: &State) -> bool {
+    if !state.cluster.knows_releases.load(Acquire) {
+        look_for_previous(state);
+    }
+    state.cluster.knows_releases.load(Acquire)
+}
+
 /// Brings [`has_previous`] up to date. A member that is silent may still be one.
 pub(crate) fn look_for_previous(state: &State) {
     let (map, before) = (state.cluster.local_map(), has_previous(state));
-    let mut others = map.members.keys().filter(|node| **node != state.cluster.me());
-    if others.any(|node| is_previous(state, *node).unwrap_or(before && map.is_up(*node))) != before {
+    let others = map.members.keys().filter(|node| **node != state.cluster.me());
+    let told = Vec::from_iter(others.map(|node| (is_previous(state, *node), map.is_up(*node))));
+    if told.iter().any(|(is_previous, is_up)| is_previous.unwrap_or(before && *is_up)) != before {
         state.cluster.has_previous.store(!before, Relaxed);
+    }
+    let has_heard_all = told.iter().all(|(is_previous, is_up)| is_previous.is_some() || !is_up);
+    if has_heard_all && state.cluster.has_lease() && !state.cluster.knows_releases.load(Relaxed) {
+        state.cluster.knows_releases.store(true, Release);
     }
 }
 

@@ -47,10 +47,6 @@ impl Condition {
     }
 }
 
-pub(super) fn address(member: &Member) -> String {
-    format!("{}:{}", member.host, member.port)
-}
-
 /// What `node` keeps on disk, if it is this one or has told lately.
 pub(super) fn storage(state: &State, node: NodeId) -> Option<Storage> {
     let cluster = &state.cluster;

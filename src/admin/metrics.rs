@@ -291,7 +291,7 @@ impl Scrape {
         for (member, lag) in
             cluster.lags().iter().filter_map(|(node, lag)| Some((map.members.get(node)?, lag)))
         {
-            *lags.entry(format!("{}:{}", member.host, member.port)).or_default() += lag;
+            *lags.entry(member.address()).or_default() += lag;
         }
         lags.iter().for_each(|(replica, lag)| {
             self.add(names::REPLICATION_LAG, &[("replica", replica)], *lag as f64)
@@ -328,8 +328,7 @@ impl Scrape {
         let (current, mut causes) = (probation::current(map), VecMap::new());
         // Members may share an address, and a series must not come twice.
         for member in map.members.values() {
-            let cause: &mut Option<Cause> =
-                causes.entry(format!("{}:{}", member.host, member.port)).or_default();
+            let cause: &mut Option<Cause> = causes.entry(member.address()).or_default();
             *cause = cause.or(current.get(&member.id).and_then(|record| record.cause));
         }
         for (address, cause) in &causes {

@@ -4,7 +4,7 @@
 //! workers during a failure. KILL and UNBLOCK fail if such a node may have a client that is meant, unless it has
 //! been replaced, or is down and refuses connections.
 //!
-//! All gateways count as one node. A member asks them over their own links, also on behalf of a gateway.
+//! All gateways count as one node.
 
 use super::survey::{self, ANSWER_TIMEOUT, Silence};
 use crate::cluster::gateways;
@@ -15,11 +15,10 @@ use crate::memory;
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::first_id;
-use crate::state::cluster::gateways::Question as ToGateway;
 use crate::transport::data::{self, NoLink, kind};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
-use futures_util::future::join_all;
+use bytes::Bytes;
 use redis_protocol::resp2::types::OwnedFrame;
 use shoal_protocol::resp::Output;
 use std::rc::Rc;
@@ -27,11 +26,9 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// How long a reply is held for clients to leave their queues at other nodes. That takes one round trip, unless such a
-/// node is silent. It must be less than [`ANSWER_TIMEOUT`].
+/// node is silent. It must be less than [`ANSWER_TIMEOUT`], and at a gateway less than what that has for its answer.
 const LEAVING_TIMEOUT: Duration = Duration::from_millis(500);
 const LEAVING_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a list waits for a gateway, and how long KILL and UNBLOCK do. These grow with the length of leases.
-const GATEWAY_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Delay before a node is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -61,7 +58,8 @@ impl Share {
 
 /// Waits until clients that were killed or unblocked have left their queues at other nodes.
 pub(crate) async fn await_left(state: &State, mut leaving: Vec<Leaving>) {
-    let until = Instant::now() + state.cluster.stretched(LEAVING_TIMEOUT);
+    let limit = if state.cluster.is_gateway() { super::gateways::TIMEOUT / 2 } else { LEAVING_TIMEOUT };
+    let until = Instant::now() + state.cluster.stretched(limit);
     while !leaving.is_empty() && Instant::now() < until {
         sleep(LEAVING_INTERVAL).await;
         leaving.retain(|client| !client.has_left());
@@ -90,79 +88,59 @@ pub(crate) async fn ask_all(worker: &Rc<Worker>, question: &Question) -> Vec<(No
 /// node too: it may only be cut off from the leader, or have just started, and keep its clients.
 async fn ask(worker: &Rc<Worker>, node: NodeId, payload: &[u8], changes: bool) -> Result<Share, Silence> {
     if node == gateways::ALL {
-        return ask_for_gateways(worker, payload, changes).await;
+        return ask_gateways(worker, payload, changes).await;
     }
-    ask_member(worker, node, payload, changes).await
+    let answer = ask_member(worker, node, payload, changes).await?;
+    Ok(answer.map_or(Share::Ended, |answer| Share::decode(&answer).0))
 }
 
-/// The share of all gateways but this node.
-async fn ask_for_gateways(worker: &Rc<Worker>, payload: &[u8], changes: bool) -> Result<Share, Silence> {
-    let state = &worker.state;
-    if !state.cluster.is_gateway() {
-        return Ok(Share::decode(&ask_gateways(state, payload, changes, 0).await).0);
-    }
-    let member = state.cluster.any_member().ok_or_else(|| Silence::without_link(state, gateways::ALL))?;
-    ask_member(worker, member, &survey::for_gateways(payload, changes), changes).await
-}
-
-/// Asks this member's gateways but the `asker`, and returns the sum of their shares in RESP.
-pub(super) async fn ask_gateways(state: &State, question: &[u8], changes: bool, asker: NodeId) -> Vec<u8> {
-    let (cluster, question) = (&state.cluster, ToGateway::Survey(question.to_vec()));
-    let limit = cluster.stretched(if changes { GATEWAY_TIMEOUTS.1 } else { GATEWAY_TIMEOUTS.0 });
-    let mut all = cluster.gateways.present(cluster.now_ns());
-    all.retain(|(node, _)| *node != asker);
-    all.cold_sort_by_key(|(node, _)| first_id(*node));
-    let answers =
-        join_all(all.iter().map(|(node, _)| timeout(limit, cluster.gateways.ask(*node, &question)))).await;
-    let (mut lines, mut count, mut failure) = (Vec::new(), 0, None);
-    for ((_, profile), answer) in all.iter().zip(answers) {
-        // A gateway whose link ends has lost its clients.
-        match answer.map(|answer| answer.map_or(Share::Ended, |answer| Share::decode(&answer).0)) {
+/// The sum of the shares of all gateways but this node.
+async fn ask_gateways(worker: &Rc<Worker>, payload: &[u8], changes: bool) -> Result<Share, Silence> {
+    let mut answers = super::gateways::ask_all(worker, payload, changes).await?;
+    answers.cold_sort_by_key(|answer| first_id(answer.node));
+    let (mut lines, mut count) = (Vec::new(), 0);
+    for answer in answers {
+        match answer.bytes(&worker.state).map(|bytes| Share::decode(bytes).0) {
             Ok(Share::Lines(more)) => lines.extend(more),
             Ok(Share::Count(more)) => count += more,
-            Ok(Share::Error(text) | Share::Silent(text)) => failure = Some(text),
-            Err(_) if changes => failure = Some(Silence::after(limit).error(&profile.address)),
-            Ok(Share::Ended) | Err(_) => {}
+            Ok(failure) => return Ok(failure),
+            Err(silence) if changes => return Ok(Share::Error(silence.error(&answer.name))),
+            Err(_) => {}
         }
     }
-    let mut out = Output::default();
-    match failure {
-        Some(text) => out.error(text),
-        None if changes => out.int(count),
-        None => out.bulk(&lines),
-    }
-    out.take_bytes()
+    Ok(if changes { Share::Count(count) } else { Share::Lines(lines) })
 }
 
-async fn ask_member(
+/// A member's answer to an encoded question; `None` if its process has ended.
+pub(super) async fn ask_member(
     worker: &Rc<Worker>,
     node: NodeId,
     payload: &[u8],
     changes: bool,
-) -> Result<Share, Silence> {
+) -> Result<Option<Bytes>, Silence> {
     let limit = worker.state.cluster.stretched(ANSWER_TIMEOUT);
     tokio::select! {
         biased;
         () = data::is_down(worker, node), if !changes => Err(Silence::without_link(&worker.state, node)),
-        share = timeout(limit, insist(worker, node, payload, changes)) => share.map_err(|_| Silence::after(limit)),
+        answer = timeout(limit, insist(worker, node, payload, changes)) => answer.map_err(|_| Silence::after(limit)),
     }
 }
 
 /// Sends a request until the node has answered or ended. One that is stopping does neither for a moment.
-async fn insist(worker: &Rc<Worker>, node: NodeId, payload: &[u8], changes: bool) -> Share {
+async fn insist(worker: &Rc<Worker>, node: NodeId, payload: &[u8], changes: bool) -> Option<Bytes> {
     let mut may_have_run = false;
     loop {
         match data::link_if_running(worker, node).await {
-            Err(NoLink::Ended) => return Share::Ended,
+            Err(NoLink::Ended) => return None,
             // If it is down but still runs, it has no lease: its clients reach no keys, and are about to be let go.
             Err(NoLink::Refused) if !changes || !worker.state.cluster.map().is_up(node) => {
-                return Share::Ended;
+                return None;
             }
             Err(NoLink::Silent | NoLink::Refused) => {}
             // A second run would not count the clients of the first, and might end their next requests.
             Ok(_) if may_have_run => {}
             Ok(sender) => match sender.request(kind::SURVEY, payload).await {
-                Ok(answer) => return Share::decode(&answer).0,
+                Ok(answer) => return Some(answer),
                 Err(error) => may_have_run = changes && !error.is_harmless(),
             },
         }

@@ -7,6 +7,7 @@ pub(crate) mod announced;
 pub(crate) mod awaited;
 pub(crate) mod aware;
 pub(crate) mod clients;
+pub(crate) mod gateways;
 pub(crate) mod gathering;
 pub(crate) mod import;
 pub(crate) mod key_counts;

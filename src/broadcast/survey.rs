@@ -1,9 +1,9 @@
-//! Asks every member the same question, for CLUSTER EACH and HOTKEYS.
+//! Asks every member the same question, for CLUSTER EACH and HOTKEYS. What concerns clients is also asked of the gateways.
 //!
 //! No lease and no majority is needed. All members are asked at once, and one that does not answer in time is named as
 //! such, so administrators get an answer when they need it most.
 
-use super::monitor;
+use super::{gateways, monitor};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::{Member, NodeId};
 use crate::command::server::hot_keys;
@@ -12,6 +12,7 @@ use crate::engine::client::Client;
 use crate::engine::client::job::Survey;
 use crate::engine::context::{Flow, Prefetched};
 use crate::engine::record::report::Detail;
+use crate::engine::table::{self, facts::Fact};
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
@@ -38,8 +39,10 @@ enum Question {
     Command { args: Vec<Vec<u8>>, db: usize, is_resp3: bool, user: Option<Vec<u8>> },
     /// Answered by an [`Answer`].
     HotKeys(Order),
-    /// From a gateway: ask all other gateways this encoded question, and answer with their shares (`clients.rs`).
-    Gateways { question: Vec<u8>, changes: bool },
+    /// From a gateway: ask all other gateways this encoded question, and pass on their answers.
+    Gateways(Vec<u8>),
+    /// To a gateway: the lines of MONITOR since the watcher with this number has last asked.
+    Lines(u64),
 }
 
 /// A member's question to this gateway, on its way from the membership thread to a worker.
@@ -97,7 +100,7 @@ pub(super) fn name_of(state: &State, node: NodeId) -> String {
         !map.is_up(node) && map.members.values().any(|other| other.id != node && shares_address(other))
     };
     match map.members.get(&node).filter(|member| !is_replaced(member)) {
-        Some(member) => format!("{}:{}", member.host, member.port),
+        Some(member) => member.address(),
         None => format!("{node:016x}"),
     }
 }
@@ -109,8 +112,13 @@ pub(super) fn command_for_peer(args: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// The frame that has a member pass this `question` on to the other gateways.
-pub(super) fn for_gateways(question: &[u8], changes: bool) -> Vec<u8> {
-    postcard::to_stdvec(&Question::Gateways { question: question.to_vec(), changes }).unwrap_or_default()
+pub(super) fn for_gateways(question: &[u8]) -> Vec<u8> {
+    postcard::to_stdvec(&Question::Gateways(question.to_vec())).unwrap_or_default()
+}
+
+/// The frame that asks a gateway for the lines of a `watcher`.
+pub(super) fn for_lines(watcher: u64) -> Vec<u8> {
+    postcard::to_stdvec(&Question::Lines(watcher)).unwrap_or_default()
 }
 
 /// Answers `waiter` once all nodes have been asked. `own` is this node's address.
@@ -132,7 +140,8 @@ async fn run_everywhere(worker: &Rc<Worker>, waiter: &Waiter, args: &OwnedArgs, 
         is_resp3: waiter.proto == Proto::Resp3,
         user: (!waiter.user.is_free()).then(|| waiter.user.name.to_vec()),
     };
-    let answers = ask_all(worker, question, own).await;
+    let has_gateways = table::find(args.as_args()).is_ok_and(|row| row.is(Fact::ListsRequests));
+    let answers = ask_all(worker, question, own, has_gateways).await;
     out.map(answers.len());
     for (address, answer) in answers {
         out.bulk(address.as_bytes());
@@ -148,12 +157,12 @@ async fn order_everywhere(worker: &Rc<Worker>, order: Order, own: &str, out: &mu
     let decode =
         |answer: &Result<Vec<u8>, Silence>| postcard::from_bytes::<Answer>(answer.as_ref().ok()?).ok();
     if let Some(refusal) = hot_keys::refusal_while_active(&order) {
-        let answers = ask_all(worker, Question::HotKeys(Order::Check), own).await;
+        let answers = ask_all(worker, Question::HotKeys(Order::Check), own, true).await;
         if answers.iter().filter_map(|(_, answer)| decode(answer)).any(|answer| answer.was_active) {
             return out.error(refusal.text());
         }
     }
-    let answers = ask_all(worker, Question::HotKeys(order.clone()), own).await;
+    let answers = ask_all(worker, Question::HotKeys(order.clone()), own, true).await;
     let decoded: Vec<Answer> = answers.iter().map(|(_, answer)| decode(answer).unwrap_or_default()).collect();
     let merged = Answer::merge(&decoded);
     // A node that has started during the session knows nothing of it.
@@ -161,14 +170,13 @@ async fn order_everywhere(worker: &Rc<Worker>, order: Order, own: &str, out: &mu
     hot_keys::reply(out, &order, &merged, &missing.map(|((address, _), _)| &**address).collect::<Vec<_>>());
 }
 
-/// The answers of all nodes, in the order of their addresses.
+/// The answers of all members in the order of their addresses, and then those of gateways.
 type Answers = Vec<(String, Result<Vec<u8>, Silence>)>;
 
-async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers {
+async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str, has_gateways: bool) -> Answers {
     let (state, question) = (&worker.state, Rc::new(question));
     let (limit, mut asked) = (state.cluster.stretched(ANSWER_TIMEOUT), Vec::new());
-    // A gateway is no member, but only it can tell which keys are hot among its clients.
-    let is_asked = !state.cluster.is_gateway() || matches!(*question, Question::HotKeys(_));
+    let is_asked = has_gateways || !state.cluster.is_gateway();
     for (node, address) in
         others(state).into_iter().chain(is_asked.then(|| (state.cluster.me(), own.to_string())))
     {
@@ -177,12 +185,23 @@ async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str) -> Answers 
             .push((address, spawn_local(async move { timeout(limit, ask(&worker, node, &question)).await })));
     }
     asked.cold_sort_by(|(one, _), (other, _)| one.cmp(other));
+    let of_gateways = if has_gateways { ask_gateways(worker, &question).await } else { Answers::new() };
     let mut answers = Answers::new();
     for (address, task) in asked {
         let answer = task.await.ok().and_then(Result::ok);
         answers.push((address, answer.unwrap_or_else(|| Err(Silence::after(limit)))));
     }
+    answers.extend(of_gateways);
     answers
+}
+
+async fn ask_gateways(worker: &Rc<Worker>, question: &Question) -> Answers {
+    let unpack =
+        |answer: &gateways::Answer| (answer.name.clone(), answer.bytes(&worker.state).map(Vec::from));
+    match gateways::ask_all(worker, &postcard::to_stdvec(question).unwrap_or_default(), false).await {
+        Ok(answers) => answers.iter().map(unpack).collect(),
+        Err(silence) => vec![(gateways::name_of("*"), Err(silence))],
+    }
 }
 
 async fn ask(worker: &Rc<Worker>, node: NodeId, question: &Question) -> Result<Vec<u8>, Silence> {
@@ -218,9 +237,11 @@ async fn answer_here(worker: &Worker, question: &Question, asker: NodeId) -> Vec
         Question::HotKeys(order) => {
             return postcard::to_stdvec(&state.order_hot_keys(order)).unwrap_or_default();
         }
-        Question::Gateways { question, changes } => {
-            return super::clients::ask_gateways(state, question, *changes, asker).await;
+        Question::Gateways(question) => {
+            return postcard::to_stdvec(&gateways::ask_linked(state, question, asker).await)
+                .unwrap_or_default();
         }
+        Question::Lines(watcher) => return monitor::lines_for(state, *watcher),
         Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),
     };
     let args: OwnedArgs = args.iter().map(Vec::as_slice).collect();

@@ -41,6 +41,8 @@ pub(crate) enum Key<'a> {
     SearchRevision,
     /// The gateways that have subscribers or caching clients: `gateways.rs`.
     ListedGateways,
+    /// The latest SCRIPT FLUSH while there were gateways: `command/script.rs`.
+    ScriptFlush,
     /// The server that the cluster follows: `state/import.rs`.
     ImportSource,
     /// The node and the client that run the import.
@@ -123,6 +125,7 @@ impl<'a> Key<'a> {
             "delayed flushes" => Key::DelayedFlushes,
             "revision of search" => Key::SearchRevision,
             "listed gateways" => Key::ListedGateways,
+            "flush of scripts" => Key::ScriptFlush,
             "import-source" => Key::ImportSource,
             "import-claim" => Key::ImportClaim,
             "import-ending" => Key::ImportEnding,
@@ -187,6 +190,7 @@ impl fmt::Display for Key<'_> {
             Key::DelayedFlushes => f.write_str("delayed flushes"),
             Key::SearchRevision => f.write_str("revision of search"),
             Key::ListedGateways => f.write_str("listed gateways"),
+            Key::ScriptFlush => f.write_str("flush of scripts"),
             Key::ImportSource => f.write_str("import-source"),
             Key::ImportClaim => f.write_str("import-claim"),
             Key::ImportEnding => f.write_str("import-ending"),
@@ -343,7 +347,7 @@ mod tests {
     use crate::state::cluster::announced::TOLD;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 33] = [
+    const STORED: [(Key, &str); 34] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -356,6 +360,7 @@ mod tests {
         (Key::DelayedFlushes, "delayed flushes"),
         (Key::SearchRevision, "revision of search"),
         (Key::ListedGateways, "listed gateways"),
+        (Key::ScriptFlush, "flush of scripts"),
         (Key::ImportSource, "import-source"),
         (Key::ImportClaim, "import-claim"),
         (Key::ImportEnding, "import-ending"),

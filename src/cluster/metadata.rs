@@ -62,6 +62,11 @@ impl Member {
         format!("{:016x} ({}:{})", self.id, self.host, self.port)
     }
 
+    /// Where clients reach it, and how replies name it.
+    pub(crate) fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
     /// The port for a client that connects by TLS, or without it.
     pub fn client_port(&self, by_tls: bool) -> u16 {
         if by_tls && self.tls_port != 0 { self.tls_port } else { self.port }

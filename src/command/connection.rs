@@ -164,7 +164,7 @@ fn auth(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let (user, password): (&[u8], &[u8]) = match args.get(2) {
         Some(password) => (&args[1], password),
-        None if cx.state.acl.default_user().rules().no_password && !lacks_all_users(cx.state) => {
+        None if cx.state.acl.default_user().rules().no_password && !cx.state.lacks_all_users() => {
             return Err(CmdError::new(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -268,7 +268,7 @@ pub(super) fn authenticate(
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CmdError> {
-    if lacks_all_users(state) {
+    if state.lacks_all_users() {
         return Err(error::LEARNING);
     }
     let user = if user.is_empty() && state.config.takes_empty_user { acl::DEFAULT } else { user };
@@ -278,11 +278,6 @@ pub(super) fn authenticate(
     }
     permission::note_wrong_password(state, client, verb, user);
     Err(if state.may_lack_users() { error::LEARNING } else { WRONG_PASS })
-}
-
-/// Whether this is a gateway that has yet to reach its cluster. It can tell no right password from a wrong one.
-fn lacks_all_users(state: &State) -> bool {
-    state.cluster.is_gateway() && state.has_only_own_users()
 }
 
 /// Checks that `label` can be printed by CLIENT LIST without ambiguity.

@@ -3,10 +3,12 @@
 pub mod function;
 
 use super::server::container;
-use crate::cluster::metadata::Member;
+use crate::cluster::key::Key;
+use crate::cluster::metadata::{Agreed, Member};
 use crate::config::optional::HAS_LUA;
 use crate::engine::admit::lua;
 use crate::engine::error::{self, CmdError};
+use crate::engine::record::report;
 use crate::engine::run::script_run::{self, Script};
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
@@ -187,7 +189,7 @@ fn run_digest(cx: &mut Cx, args: Args, read_only: bool) -> Result<(), CmdError> 
 /// Refuses a forwarded call of a script that this node lacks, so that its sender passes the source along. A transaction has brought
 /// its scripts.
 fn ask_for_source(cx: &mut Cx) {
-    let may_ask = cx.client.author.node != 0 && !crate::engine::record::report::is_nested(cx.client);
+    let may_ask = cx.client.author.node != 0 && !report::is_nested(cx.client);
     if may_ask && let Some(peer) = cx.client.peer_mut() {
         peer.refused = true;
         peer.lacks_script = true;
@@ -308,11 +310,32 @@ fn script_flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 3 || args.get(2).is_some_and(|word| !known(word)) {
         return Err(CmdError::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    let mut scripts = cx.state.scripts.eval();
-    *scripts = None;
-    cx.state.scripts.note_scripts(None);
+    flush(cx.state);
+    let cluster = &cx.state.cluster;
+    if !cluster.is_gateway() && cluster.gateway_count() > 0 {
+        // The only gateway that runs the request itself is its client's, unless that has passed a transaction on.
+        let has_run_at = if report::is_nested(cx.client) { 0 } else { cx.client.author.node };
+        let value = format!("{has_run_at:x} {:x}", fastrand::u64(..));
+        cx.client.conditions.share(cx.state, vec![Key::ScriptFlush.entry(Some(value.into()))]);
+    }
     cx.out.ok();
     Ok(())
+}
+
+fn flush(state: &State) {
+    let mut scripts = state.scripts.eval();
+    *scripts = None;
+    state.scripts.note_scripts(None);
+}
+
+/// Has a gateway follow a SCRIPT FLUSH that another node has got since the settings `before`. Returns false if that must be tried again.
+pub(crate) fn adopt_flush(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool {
+    let (latest, own) = (Key::ScriptFlush.value_in(settings), format!("{:x} ", state.cluster.me()));
+    let is_new = before.is_some_and(|before| Key::ScriptFlush.value_in(before) != latest);
+    if !state.cluster.is_gateway() || !is_new || latest.is_none_or(|it| it.starts_with(own.as_bytes())) {
+        return true;
+    }
+    state.scripts.try_claim().map(|_claim| flush(state)).is_some()
 }
 
 /// SCRIPT KILL

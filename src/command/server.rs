@@ -2,6 +2,7 @@
 //! container commands.
 
 pub mod acl;
+mod acl_files;
 pub mod config;
 pub mod debug;
 pub(crate) mod declared;

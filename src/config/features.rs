@@ -39,6 +39,8 @@ impl Features {
     pub(crate) const CACHE_PORT: Features = Features(1 << 19);
     /// The node is cut off from its cluster (`state/cluster/cut_off.rs`).
     pub(crate) const CUT_OFF: Features = Features(1 << 24);
+    /// The node is a gateway that has never had a lease (`engine/admit/users.rs`).
+    pub(crate) const NEW_GATEWAY: Features = Features(1 << 25);
     /// The request is large, or the process is short of memory (`engine/admit/process.rs`).
     pub(crate) const PROCESS_LIMIT: Features = Features(1 << 30);
 

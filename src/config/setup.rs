@@ -52,7 +52,7 @@ impl Config {
         if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
             return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
         }
-        self.check_gateway().map_err(|(id, why)| Error::Conflict(format!("{}: {why}", id.name())))?;
+        self.check_gateway(None).map_err(|(id, why)| Error::Conflict(format!("{}: {why}", id.name())))?;
         for (place, &port) in PORTS.iter().enumerate() {
             let number = self.int(port);
             if let Some(&other) =
@@ -68,8 +68,11 @@ impl Config {
         self.check_caches().map_err(Error::Conflict)
     }
 
-    /// Checks that a gateway has a cluster to follow, and is asked for nothing that only members do.
-    pub(crate) fn check_gateway(&self) -> Result<(), (Id, &'static str)> {
+    /// Checks that a gateway has a cluster to follow, and is asked for nothing that only members do, by its files or by a `change`.
+    pub(crate) fn check_gateway(
+        &self,
+        change: Option<&super::ConfigChange>,
+    ) -> Result<(), (Id, &'static str)> {
         const NO_DATA: &str = "a gateway holds no data and writes no files: set this at the cluster's nodes";
         let is_set = |id| !self.text(id).is_empty();
         let wrong = [
@@ -81,6 +84,12 @@ impl Config {
             ),
             (id::SAVE, is_set(id::SAVE), NO_DATA),
             (id::APPENDONLY, self.flag(id::APPENDONLY), NO_DATA),
+            // Whoever sends this means the data, and would only limit the gateway's requests.
+            (
+                id::MAXMEMORY,
+                change.is_some_and(|change| change.touches(id::MAXMEMORY)),
+                "a gateway holds no data: use CLUSTER EACH CONFIG SET to set this at the nodes",
+            ),
         ];
         let first = wrong.into_iter().find(|(_, is_wrong, _)| *is_wrong && self.flag(id::GATEWAY));
         first.map_or(Ok(()), |(id, _, why)| Err((id, why)))

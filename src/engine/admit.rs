@@ -132,6 +132,9 @@ fn check(
             return Err(error::LOADING.into());
         }
     }
+    if features.any(Features::NEW_GATEWAY) {
+        users::admit_at_new_gateway(context, command)?;
+    }
     if features.any(Features::ACL) {
         permission::admit(context, row, args)?;
     }

@@ -4,6 +4,7 @@
 //! Forwarding needs only the map. The lease says that the users are current, and that caching clients hear of all changes.
 
 mod choice;
+mod counts;
 mod finding;
 mod reports;
 
@@ -18,6 +19,7 @@ use crate::cluster::metadata::{Metadata, NodeId};
 use crate::config::id;
 use crate::state::cluster::gateways::Applied;
 use crate::state::cluster::nearby::Nearby;
+use crate::state::stats::handover::Counts;
 use crate::worker::tasks::{erased, spawn_local};
 use choice::Choice;
 use std::cell::Cell;
@@ -39,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const FIGURES_NS: u64 = 1_000_000_000;
 /// How long workers get to notice that there is no map, before the versions begin anew.
 const START_OVER_DELAY: Duration = Duration::from_millis(50);
-/// How long a gateway that stops waits for its transactions.
+/// How long a gateway that stops waits for its transactions, and for a member to take its counts.
 const CONCLUDE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the tasks of a gateway share.
@@ -48,6 +50,8 @@ pub(super) struct Heard {
     /// When a member of its map has last answered, and last sent figures; 0 for never.
     answer_ns: Cell<u64>,
     figures_ns: Cell<u64>,
+    /// The counts of requests that members have taken. Locked while more are on their way.
+    counts: tokio::sync::Mutex<Counts>,
 }
 
 impl Membership {
@@ -55,6 +59,7 @@ impl Membership {
     pub(super) async fn run_gateway(self: Rc<Self>, seeds: Vec<String>) {
         spawn_local(Rc::clone(&self).find_cluster(seeds));
         spawn_local(Rc::clone(&self).report_to_members());
+        spawn_local(Rc::clone(&self).keep_handing_over());
         spawn_local(Rc::clone(&self).propose_settings());
         spawn_local(Rc::clone(&self).propose_for_admins());
         spawn_local(Rc::clone(&self).propose_listings());
@@ -267,7 +272,10 @@ impl Membership {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(CONCLUDE_TIMEOUT, concluded).await;
+        let _ = tokio::join!(
+            timeout(CONCLUDE_TIMEOUT, concluded),
+            timeout(CONCLUDE_TIMEOUT, self.hand_over_counts())
+        );
         if let Some(token) = gateways::listed(&cluster.map()).get(&self.id())
             && let Err(why) = self.propose_listing(vec![Listing::Remove(self.id(), *token)]).await
         {

@@ -77,7 +77,7 @@ impl Membership {
         let ip = found.ok_or_else(|| format!("Invalid node address specified: {client_address}"))?.ip();
         let map = self.map();
         let mut members = map.members.values().filter(|member| map.is_up(member.id));
-        if members.any(|member| format!("{}:{}", member.host, member.port) == client_address) {
+        if members.any(|member| member.address() == client_address) {
             return Ok(());
         }
         let met = self.meet_at(seed, ip.is_loopback()).await;

@@ -99,6 +99,10 @@ mod kind {
     pub const LISTING: u8 = 0x32;
     /// To a gateway.
     pub const QUESTION: u8 = crate::state::cluster::gateways::QUESTION;
+    /// From a gateway: the requests that it has counted lately.
+    pub const COUNTS: u8 = 0x34;
+    /// Asks a member whether a gateway is silent.
+    pub const PROBE: u8 = 0x35;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -370,6 +374,7 @@ impl Membership {
         spawn_local(Rc::clone(self).propose_for_admins());
         spawn_local(Rc::clone(self).propose_listings());
         spawn_local(Rc::clone(self).look_after_gateways());
+        spawn_local(Rc::clone(self).look_for_hung_gateways());
     }
 }
 

@@ -87,6 +87,11 @@ impl Membership {
             _ if self.state.cluster.is_gateway() => Err("not a member".into()),
             kind::SPONSOR => self.sponsor(&sender, &payload),
             kind::REPORT => self.note_gateway(&sender, &payload),
+            kind::COUNTS => self.take_counts(&payload),
+            kind::PROBE => match decode(&payload) {
+                Ok(gateway) => encode(&self.is_silent(gateway).await),
+                Err(error) => Err(error),
+            },
             kind::LISTING => self.answer_listing(peer.node, &payload).await,
             kind::PREPARE => self.prepare(&payload).await,
             kind::JOIN => match decode::<(Member, u64)>(&payload) {

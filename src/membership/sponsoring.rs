@@ -5,25 +5,31 @@
 
 pub(super) mod updates;
 
-use super::{Failure, Membership, decode, encode};
+use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
-use crate::state::cluster::gateways::Applied;
+use crate::ordered::VecSet;
+use crate::state::cluster::gateways::{Applied, Question};
 use crate::state::cluster::key_counts::Counts;
 use crate::state::import::Progress;
 use crate::upgrade;
+use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use updates::{Known, Updates};
 
 /// For how long encoded figures are handed out, in ns.
 const FIGURES_LIFE_NS: u64 = 100_000_000;
 /// How often gateways that have gone are looked for.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often leases that were not renewed are looked for, and how long their gateways then have for a sign of life. Added to a gateway's
+/// lease, they make a member's: within that, a gateway that hangs is found.
+const LAPSE_INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A gateway's request for a lease. Add fields only at the end: what follows the known ones is ignored.
 #[derive(Default, Serialize, Deserialize)]
@@ -98,9 +104,11 @@ impl Membership {
         let longest_ns = cluster.stretched_ns(crate::cluster::gateways::LEASE_NS);
         match cluster.lease_left_ms() {
             _ if self.is_leaving.get() => Err("the member that was asked is stopping"),
-            _ if upgrade::has_previous(&self.state) => Err("some members run a release without gateways"),
             // A founder may have yet to share its password.
-            _ if !cluster.is_settled() => Err("the member that was asked is starting"),
+            _ if !cluster.is_settled() || !upgrade::knows_releases(&self.state) => {
+                Err("the member that was asked is starting")
+            }
+            _ if upgrade::has_previous(&self.state) => Err("some members run a release without gateways"),
             0 => Err("the member that was asked has no lease itself"),
             left_ms => Ok(longest_ns.min(left_ms * 1_000_000)),
         }
@@ -130,6 +138,47 @@ impl Membership {
         }
         self.state.cluster.gateways.note_profile(link, decode(payload)?, self.now_ns());
         Ok(Vec::new())
+    }
+
+    /// Finds the gateways that hang, for ever. Their links stay open, and subscribers would wait for the notices that they hold.
+    pub(super) async fn look_for_hung_gateways(self: Rc<Self>) {
+        let (cluster, mut leased) = (&self.state.cluster, VecSet::new());
+        loop {
+            let present = cluster.gateways.leases(self.now_ns()).into_iter().map(|(node, _)| node).collect();
+            let before = std::mem::replace(&mut leased, present);
+            for node in before.into_iter().filter(|node| !leased.contains(node)) {
+                spawn_local(Rc::clone(&self).look_after_lapse(node));
+            }
+            if leased.is_empty() {
+                cluster.gateways.await_lease().await;
+            } else {
+                sleep(cluster.stretched(LAPSE_INTERVAL)).await;
+            }
+        }
+    }
+
+    /// Most gateways that let a lease end have only changed their sponsor. They may have lost the way to this member alone, so another
+    /// one has to agree.
+    async fn look_after_lapse(self: Rc<Self>, gateway: NodeId) {
+        let (cluster, epoch) = (&self.state.cluster, self.state.cluster.lease_epoch());
+        let agrees = async {
+            let Some(other) = cluster.any_member() else { return Ok(true) };
+            let answer =
+                timeout(cluster.lease_time(), self.ask(other, kind::PROBE, &encode(&gateway)?)).await??;
+            decode::<bool>(&answer)
+        };
+        let (is_silent, agrees) = tokio::join!(self.is_silent(gateway), agrees);
+        if is_silent && agrees.unwrap_or(false) && cluster.has_lease_since(epoch) {
+            self.state.note_gateway_hung(gateway);
+        }
+    }
+
+    /// Whether `gateway` leaves a question unanswered, although its link is open.
+    pub(super) async fn is_silent(&self, gateway: NodeId) -> bool {
+        let cluster = &self.state.cluster;
+        timeout(cluster.stretched(PROBE_TIMEOUT), cluster.gateways.ask(gateway, &Question::Probe))
+            .await
+            .is_err()
     }
 
     /// Tells gateways of each new map, and forgets those that have gone, for ever.

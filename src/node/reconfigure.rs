@@ -26,14 +26,7 @@ pub fn install(state: &State, listeners: &Arc<Listeners>) {
 /// Applies `change`. On failure nothing has changed; the error names the directive and the reason.
 fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Result<(), (Id, String)> {
     let config = &state.config;
-    config.check_gateway().map_err(|(directive, why)| (directive, why.to_string()))?;
-    // Whoever sends this means the data, and would only limit the gateway's requests.
-    if change.touches(id::MAXMEMORY) && state.cluster.is_gateway() {
-        return Err((
-            id::MAXMEMORY,
-            "a gateway holds no data: use CLUSTER EACH CONFIG SET to set this at the nodes".into(),
-        ));
-    }
+    config.check_gateway(Some(change)).map_err(|(directive, why)| (directive, why.to_string()))?;
     if change.touches(id::MAXCLIENTS)
         && let Err(clients) = reserve_descriptors(config)
     {

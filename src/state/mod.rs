@@ -250,6 +250,7 @@ impl State {
     pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
         self.cluster.turn_on(me);
         self.cluster.learn_settings();
+        self.config.switches.set(crate::config::features::Features::NEW_GATEWAY, self.cluster.is_gateway());
         self.doubt_sessions();
     }
 

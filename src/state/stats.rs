@@ -4,6 +4,7 @@
 
 pub mod command_log;
 pub mod errors;
+pub(crate) mod handover;
 pub mod histogram;
 pub(crate) mod hot_keys;
 pub mod latency;
@@ -232,14 +233,16 @@ impl WorkerStats {
 /// How many threads of the program that embeds the node can count at the same time.
 pub(crate) const EMBEDDED_SETS: usize = 64;
 
-type EmbeddedSet = OnceLock<Box<CachePadded<WorkerStats>>>;
+type LazySet = OnceLock<Box<CachePadded<WorkerStats>>>;
 
 /// The counters of all workers.
 pub struct Stats {
     workers: Box<[CachePadded<WorkerStats>]>,
     /// Those of the program that embeds the node, for the requests that it runs on its own threads.
     /// A server has none, so its sums need not look at each.
-    embedded: OnceLock<[EmbeddedSet; EMBEDDED_SETS]>,
+    embedded: OnceLock<[LazySet; EMBEDDED_SETS]>,
+    /// What gateways have handed over (`handover.rs`).
+    of_gateways: LazySet,
 }
 
 impl Stats {
@@ -247,7 +250,7 @@ impl Stats {
     /// threads.
     pub fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|worker| Stats::set(worker, commands)).collect();
-        Stats { workers, embedded: OnceLock::new() }
+        Stats { workers, embedded: OnceLock::new(), of_gateways: OnceLock::new() }
     }
 
     fn set(worker: usize, commands: usize) -> CachePadded<WorkerStats> {
@@ -262,14 +265,21 @@ impl Stats {
     #[inline]
     pub(crate) fn embedded(&self, index: usize) -> &WorkerStats {
         self.embedded.get_or_init(|| [const { OnceLock::new() }; EMBEDDED_SETS])[index]
-            .get_or_init(|| Box::new(Stats::set(self.worker_count(), self.workers[0].commands.len())))
+            .get_or_init(|| self.further_set())
+    }
+
+    fn of_gateways(&self) -> &WorkerStats {
+        self.of_gateways.get_or_init(|| self.further_set())
+    }
+
+    fn further_set(&self) -> Box<CachePadded<WorkerStats>> {
+        Box::new(Stats::set(self.worker_count(), self.workers[0].commands.len()))
     }
 
     /// The counters of each worker.
     pub fn workers(&self) -> impl Iterator<Item = &WorkerStats> {
-        let embedded =
-            self.embedded.get().into_iter().flatten().filter_map(|set| set.get().map(|set| &***set));
-        self.workers.iter().map(|worker| &**worker).chain(embedded)
+        let further = self.embedded.get().into_iter().flatten().chain([&self.of_gateways]);
+        self.workers.iter().chain(further.filter_map(|set| set.get().map(Box::as_ref))).map(|set| &**set)
     }
 
     /// The number of the node's workers.
@@ -285,6 +295,11 @@ impl Stats {
     /// The number of commands and requests run by all workers.
     pub fn commands_processed(&self) -> u64 {
         self.workers().map(|worker| worker.processed()).sum()
+    }
+
+    /// A number that grows while the node has clients, also if they are those of other nodes or gateways.
+    pub(crate) fn activity(&self) -> u64 {
+        self.commands_processed() + self.sum(|worker| &worker.reported)
     }
 
     /// Resets all counters to 0. One that its worker changes at the same moment may keep its old value.

@@ -5,4 +5,5 @@ mod float;
 pub mod glob;
 pub mod long_double;
 pub mod number;
+pub(crate) mod secret;
 pub mod words;

@@ -6,6 +6,7 @@ mod steps;
 
 use crate::import::tool;
 use crate::os;
+use crate::text::secret;
 use files::Secrets;
 use plan::{Plan, USAGE};
 use std::ffi::OsString;
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const FAILED: u8 = 1;
-const SECRET_BYTES: usize = 24;
+const SECRET_DIGITS: usize = 48;
 
 /// Runs the command with the arguments after `init`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -32,9 +33,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn new_secret() -> Result<String, String> {
-    let mut bytes = [0; SECRET_BYTES];
-    getrandom::fill(&mut bytes).map_err(|error| format!("the system gives no random numbers: {error}"))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    secret::new(SECRET_DIGITS).map_err(|error| format!("the system gives no random numbers: {error}"))
 }
 
 /// Creates the files and directories of the `plan`, and adds each to those that were `made`.

@@ -172,8 +172,7 @@ impl Defragmenter {
     async fn pass(&self, is_asking: bool) -> Option<usize> {
         let (state, config) = (&*self.state, &self.state.config);
         let (mut walk, mut moved) = (Walk::new(), 0);
-        let (mut requests, mut looked_at, mut is_idle) =
-            (state.stats.commands_processed(), Instant::now(), false);
+        let (mut requests, mut looked_at, mut is_idle) = (state.stats.activity(), Instant::now(), false);
         let mut effort = 0;
         while walk.partitions_left > 0 {
             if !is_asking && !self.is_enabled() {
@@ -185,7 +184,7 @@ impl Defragmenter {
             let worked = began.elapsed();
             moved += mover.moves.bytes;
             if looked_at.elapsed() >= LOOK_INTERVAL {
-                let before = std::mem::replace(&mut requests, state.stats.commands_processed());
+                let before = std::mem::replace(&mut requests, state.stats.activity());
                 // A monitor that asks for INFO does not count.
                 (looked_at, is_idle) = (Instant::now(), requests.abs_diff(before) < 20);
                 self.look();

@@ -46,7 +46,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
         free_spare_undo_logs();
-        memory.look(state.stats.commands_processed());
+        memory.look(state.stats.activity());
 
         if worker.index == 0 {
             state.size_slack();

@@ -6,6 +6,7 @@ mod failures;
 mod held_up;
 mod messages;
 mod uses;
+mod watching;
 
 use std::path::Path;
 
@@ -24,12 +25,12 @@ pub fn gateway(cluster: &Cluster, directives: &[&str]) -> Server {
     made
 }
 
-fn gateway_of(join: &str, directives: &[&str]) -> Server {
+pub fn gateway_of(join: &str, directives: &[&str]) -> Server {
     let args = [&["--gateway", "yes", "--join", join], directives].concat();
     Server::shoal(Path::new(BINARY), &args).expect("the gateway starts")
 }
 
-fn log(server: &Server) -> String {
+pub fn log(server: &Server) -> String {
     std::fs::read_to_string(server.dir().join("log")).expect("a log")
 }
 

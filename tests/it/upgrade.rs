@@ -1,6 +1,7 @@
 //! Clusters in which this release meets the previous one. `SHOAL_PREVIOUS` is the path of that release's binary;
 //! `make test-upgrade` builds it.
 
+mod gateways;
 mod just_started;
 mod under_load;
 

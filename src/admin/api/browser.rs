@@ -5,8 +5,8 @@
 
 use super::keys::{SCAN_TIME, describe_holder};
 use super::{Answer, Parameters, shown, shown_up_to};
-use crate::admin::members;
 use crate::admin::session::{Failure, Session, bytes, field, items, number, text};
+use crate::cluster::metadata::Member;
 use crate::command::item::peek::MAX_ELEMENT_BYTES;
 use crate::text::glob::Glob;
 use crate::text::number::hex_digits;
@@ -242,7 +242,7 @@ impl Key<'_> {
         if ["STATUS", "SLOTS"].into_iter().any(|view| self.session.may(0, &["CLUSTER", view])) {
             let (map, partition) = (state.cluster.map(), state.keyspace.partition_of(self.db, self.name));
             let primary = state.cluster.is_on().then(|| map.members.get(&map.primary(partition)?)).flatten();
-            all["node"] = primary.map(members::address).into();
+            all["node"] = primary.map(Member::address).into();
             all["partition"] = partition.into();
         }
         all

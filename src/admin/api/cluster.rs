@@ -110,7 +110,7 @@ fn node(
     let count = |counts: &dyn Fn(&Assignment) -> bool| map.partitions.iter().filter(|a| counts(a)).count();
     json!({
         "id": format!("{id:016x}"),
-        "address": members::address(member),
+        "address": member.address(),
         "zone": member.zone,
         "state": Condition::of(health, doubted, member).name(),
         "is_self": id == state.cluster.me(),

@@ -33,7 +33,7 @@ impl Outline {
         let (health, doubted) = (Health::of(cluster), cluster.doubted());
         let members = health.map.members.values().map(|member| {
             let seen = Seen {
-                address: members::address(member),
+                address: member.address(),
                 condition: Condition::of(&health, &doubted, member),
                 has_failing_disk: members::storage(state, member.id)
                     .is_some_and(|disk| disk.failure.is_some()),

@@ -1,7 +1,7 @@
 //! Turns the counters that the members have told into one point of the charts.
 
-use crate::admin::members;
 use crate::admin::session::text;
+use crate::cluster::metadata::Member;
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::cluster::activity::{Activity, Cause};
@@ -77,11 +77,14 @@ pub(super) fn read(state: &State) -> Readings {
     for member in map.members.values() {
         let told = cluster.loads.activity_of(member.id, cluster.now_ns());
         // A dead member may have the address of one that has replaced it.
-        let known = all.entry(members::address(member).into()).or_default();
+        let known = all.entry(member.address().into()).or_default();
         *known = told.map(|(load, activity)| Reading { load, activity }).or(known.take());
     }
-    let my_address = map.members.get(&cluster.me()).map(members::address).unwrap_or_default();
-    all.insert(my_address.into(), Some(Reading { load: Load::of(state), activity: Activity::of(state) }));
+    // The counts of a gateway are among those of the members.
+    if !cluster.is_gateway() {
+        let my_address = map.members.get(&cluster.me()).map(Member::address).unwrap_or_default();
+        all.insert(my_address.into(), Some(Reading { load: Load::of(state), activity: Activity::of(state) }));
+    }
     all
 }
 

@@ -360,9 +360,7 @@ fn describe_forecast(map: &Metadata, change: Change) -> Result<String, CmdError>
 
 /// Describes the steps from one map to another in human-readable form.
 fn difference(now: &Metadata, then: &Metadata) -> String {
-    let address = |node: &NodeId| {
-        now.members.get(node).map_or_else(|| name_of(*node), |m| format!("{}:{}", m.host, m.port))
-    };
+    let address = |node: &NodeId| now.members.get(node).map_or_else(|| name_of(*node), Member::address);
     let mut steps: Vec<(String, Vec<u8>)> = Vec::new();
     for ((number, now), then) in now.numbered().zip(&then.partitions) {
         let fresh: Vec<String> =

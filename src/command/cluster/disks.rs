@@ -1,9 +1,9 @@
 //! The table of CLUSTER STATUS with each node's persistence and disk, and the warnings about them.
 
 use super::health::Health;
+use super::verdict::Warnings;
 use super::view::View;
 use crate::cluster::disks;
-use crate::cluster::metadata::Member;
 use crate::command::server::info::human;
 use crate::engine::table::command::Cx;
 use crate::state::State;
@@ -13,9 +13,15 @@ use std::collections::BTreeMap;
 const HEADINGS: [&str; 5] = ["log", "snapshots", "last save", "disk free", "disk"];
 
 /// Writes the table of a cluster. Members that have not told lately have dashes.
-pub(super) fn describe(state: &State, health: &Health, now_s: i64, text: &mut String) {
+pub(super) fn describe(
+    state: &State,
+    health: &Health,
+    now_s: i64,
+    warnings: &mut Warnings,
+    text: &mut String,
+) {
     let (cluster, map, failing) = (&state.cluster, &health.map, disks::failing(&health.map));
-    let (mut kinds, mut warnings) = (BTreeMap::<String, Vec<String>>::new(), String::new());
+    let (mut kinds, mut failures) = (BTreeMap::<String, Vec<String>>::new(), String::new());
     text.push('\n');
     write_row("address", HEADINGS.map(String::from), text);
     for member in map.members.values() {
@@ -26,40 +32,44 @@ pub(super) fn describe(state: &State, health: &Health, now_s: i64, text: &mut St
         };
         let is_avoided = failing.contains(&member.id);
         let cells = storage.as_ref().map(|storage| cells(storage, is_avoided, now_s));
-        write_row(&address(member), cells.unwrap_or_else(|| HEADINGS.map(|_| "-".into())), text);
+        write_row(&member.address(), cells.unwrap_or_else(|| HEADINGS.map(|_| "-".into())), text);
         let Some(storage) = storage.filter(|_| !member.witness) else { continue };
-        kinds.entry(kind(&storage)).or_default().push(address(member));
+        kinds.entry(kind(&storage)).or_default().push(member.address());
         if let Some(failure) = &storage.failure {
             let consequence = if disks::writers(map).any(|node| node != member.id) {
                 "Nodes that can write take its partitions"
             } else {
                 "No other node can take its partitions"
             };
-            warnings +=
-                &format!("WARNING: the disk of {} fails: {failure}. {consequence}\n", address(member));
+            let address = member.address();
+            warnings.write(
+                &mut failures,
+                &format!("WARNING: the disk of {address} fails: {failure}. {consequence}"),
+            );
         }
     }
-    *text += &warnings;
+    *text += &failures;
     if kinds.len() > 1 {
         let each = kinds.iter().map(|(kind, nodes)| format!("{kind} at {}", nodes.join(", ")));
-        *text += &format!(
-            "WARNING: nodes differ in persistence: {}. Set appendonly, appendfsync and save alike on all\n",
-            each.collect::<Vec<_>>().join("; ")
+        warnings.write(
+            text,
+            &format!(
+                "WARNING: nodes differ in persistence: {}. Set appendonly, appendfsync and save alike on all",
+                each.collect::<Vec<_>>().join("; ")
+            ),
         );
     }
 }
 
 /// Writes the table of a node that is alone.
-pub(super) fn describe_alone(cx: &Cx, now_s: i64, text: &mut String) {
+pub(super) fn describe_alone(cx: &Cx, now_s: i64, warnings: &mut Warnings, text: &mut String) {
     let storage = Storage::of(cx.state, free_disk_bytes(&cx.state.config));
     text.push('\n');
     write_row("address", HEADINGS.map(String::from), text);
     write_row(&View::of(cx).own_address(), cells(&storage, false, now_s), text);
-    storage.failure.iter().for_each(|failure| *text += &format!("WARNING: the disk fails: {failure}\n"));
-}
-
-fn address(member: &Member) -> String {
-    format!("{}:{}", member.host, member.port)
+    if let Some(failure) = &storage.failure {
+        warnings.write(text, &format!("WARNING: the disk fails: {failure}"));
+    }
 }
 
 /// What a node keeps on disk, in words.

@@ -1,6 +1,8 @@
 //! CLUSTER EACH: runs a command that concerns a single node on every node. `broadcast/survey.rs` asks them.
 
 use super::view::View;
+use crate::broadcast::gateways;
+use crate::cluster::metadata::Member;
 use crate::command::server::persistence;
 use crate::engine::admit::{permission, users};
 use crate::engine::client::job::{BackgroundJob, Survey};
@@ -44,7 +46,8 @@ fn check(row: &Row, args: Args) -> Result<(), CmdError> {
 /// Makes the client wait while all nodes are asked.
 pub(crate) fn survey(cx: &mut Cx, args: Args, survey: Survey) -> Result<(), CmdError> {
     let cluster = &cx.state.cluster;
-    let listed = cluster.map().members.get(&cluster.me()).map(|me| format!("{}:{}", me.host, me.port));
+    let listed = cluster.map().members.get(&cluster.me()).map(Member::address);
     let own = listed.unwrap_or_else(|| View::of(cx).own_address());
+    let own = if cluster.is_gateway() { gateways::name_of(&own) } else { own };
     persistence::leave_to_task(cx, args, BackgroundJob::Survey(survey, own))
 }

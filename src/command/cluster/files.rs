@@ -1,5 +1,6 @@
 //! Whose files disagree with those of other members, or with the cluster: for CLUSTER STATUS and INFO.
 
+use super::verdict::Warnings;
 use crate::cluster::declared::{Item, Origin, Reason, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::server::declared;
@@ -91,14 +92,17 @@ pub(crate) fn disagreeing(state: &State, map: &Metadata) -> usize {
 }
 
 /// Writes the lines of CLUSTER STATUS.
-pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
+pub(super) fn describe(state: &State, map: &Metadata, warnings: &mut Warnings, text: &mut String) {
     let (records, in_effect) = (Records::of(map), declared::in_effect(state, map));
     let Differences { disputed, overridden } = records.differences(map, &in_effect);
     for (node, items) in disputed {
-        *text += &format!(
-            "the files of node {} disagree with those of other nodes: {}\n",
-            map.name(node),
-            listed(&items)
+        warnings.write(
+            text,
+            &format!(
+                "the files of node {} disagree with those of other nodes: {}",
+                map.name(node),
+                listed(&items)
+            ),
         );
     }
     for (node, record) in &records.0 {
@@ -108,17 +112,20 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
             let advice =
                 if why == Reason::Held.text() { records.advice(map, record, &items) } else { String::new() };
             let (node, items) = (map.name(*node), listed(&items));
-            *text += &format!(
-                "WARNING: an edit in the files of node {node} is not in effect: {items}: {why}{advice}\n"
+            warnings.write(
+                text,
+                &format!(
+                    "WARNING: an edit in the files of node {node} is not in effect: {items}: {why}{advice}"
+                ),
             );
         }
     }
     let (most, lacking) = records.lacking_databases(state, map);
     for node in lacking {
-        *text += &format!(
-            "the files of node {} disagree with those of other nodes: databases becomes {most} once it has started with that\n",
+        warnings.write(text, &format!(
+            "the files of node {} disagree with those of other nodes: databases becomes {most} once it has started with that",
             map.name(node)
-        );
+        ));
     }
     if !overridden.is_empty() {
         *text +=

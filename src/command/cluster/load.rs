@@ -23,7 +23,7 @@ pub(super) fn describe(state: &State, health: &Health, text: &mut String) {
         };
         let served = counts.iter().filter(|(number, _)| map.primary(**number) == Some(member.id));
         let cells = load.map(|load| cells(load, served.map(|(_, count)| count)));
-        let address = format!("{}:{}", member.host, member.port);
+        let address = member.address();
         write_row(&address, cells.unwrap_or_else(|| HEADINGS.map(|_| "-".into())), text);
     }
 }

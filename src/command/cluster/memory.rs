@@ -1,11 +1,12 @@
 //! The lines of CLUSTER STATUS about memory.
 
+use super::verdict::Warnings;
 use crate::cluster::absence;
 use crate::cluster::capacity::{Capacity, Shortage};
 use crate::cluster::metadata::{Metadata, NodeId};
 
 /// Tells how much memory the nodes have if that differs, and which of them have no room for copies.
-pub(super) fn describe(map: &Metadata, text: &mut String) {
+pub(super) fn describe(map: &Metadata, warnings: &mut Warnings, text: &mut String) {
     let serving = || map.members.values().filter(|member| map.serves(member.id));
     let known: Vec<_> =
         serving().filter_map(|member| Some((member, Capacity::of(map, member.id)?))).collect();
@@ -34,11 +35,11 @@ pub(super) fn describe(map: &Metadata, text: &mut String) {
         };
         let count = shortages.iter().filter(lacks).count();
         if count > 0 {
-            *text += &format!(
+            warnings.write(text, &format!(
                 "no room: copies of {count} partitions do not fit under the maxmemory of {}:{}, or on its disk, \
-                 and are not made there. {advice}\n",
+                 and are not made there. {advice}",
                 member.host, member.port
-            );
+            ));
         }
     }
 }

@@ -74,7 +74,7 @@ fn write_list(map: &Metadata, all: &[Listed], out: &mut Output) {
         out.bulk(prefix);
         out.bulk(b"node");
         match node.and_then(|node| map.members.get(&node)) {
-            Some(member) => out.bulk(format!("{}:{}", member.host, member.port).as_bytes()),
+            Some(member) => out.bulk(member.address().as_bytes()),
             None => out.null(),
         }
         let first = u16::from(*home) * SLOTS_PER_PARTITION;

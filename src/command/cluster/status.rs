@@ -6,6 +6,7 @@
 
 use super::catching_up::Wait;
 use super::health::Health;
+use super::verdict::Warnings;
 use super::view::slots_text;
 use crate::cluster::forgetting;
 use crate::cluster::lease::bound_ms;
@@ -28,14 +29,15 @@ use shoal_protocol::resp::Args;
 /// CLUSTER STATUS
 pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (cluster, now_s) = (&cx.state.cluster, cx.clock.unix_ms / 1000);
+    let mut warnings = Warnings::default();
     if !cluster.is_on() {
         let mut text = "alone: no other node has joined this one; it serves all 256 partitions\n".to_string();
-        incompatible(cluster, &mut text);
+        incompatible(cluster, &mut warnings, &mut text);
         slow_script(cx.state, &mut text);
         text += &super::import::status(cx.state);
         super::load::describe_alone(cx, &mut text);
-        super::disks::describe_alone(cx, now_s, &mut text);
-        super::verdict::append(cx.state, None, &mut text);
+        super::disks::describe_alone(cx, now_s, &mut warnings, &mut text);
+        super::verdict::append(cx.state, None, warnings, &mut text);
         cx.out.verbatim(*b"txt", text.as_bytes());
         return Ok(());
     }
@@ -55,15 +57,17 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let mut unreached = cluster.contact.unreached(cluster.now_ns());
     unreached.retain(|node, _| map.members.contains_key(node));
     troubles(cluster, map, &unreached, &mut text);
-    incompatible(cluster, &mut text);
+    incompatible(cluster, &mut warnings, &mut text);
     missing_disks(cluster, map, &mut text);
     slow_script(cx.state, &mut text);
     if map.is_founded() {
         text.push('\n');
         members(cluster, &health, &mut text);
         voters(&health, &mut text);
-        zones::risks(map, &health.voters.nodes).iter().for_each(|risk| text += &format!("WARNING: {risk}\n"));
-        sick_nodes(cluster, map, &mut text);
+        for risk in zones::risks(map, &health.voters.nodes) {
+            warnings.write(&mut text, &format!("WARNING: {risk}"));
+        }
+        sick_nodes(cluster, map, &mut warnings, &mut text);
         lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
         partitions(&health, &mut text);
         if health.is_stalled {
@@ -73,17 +77,17 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
         super::catching_up::describe(cx.state, &health, &mut text);
         hint_holders(map, &cx.state.hints.sizes(), &mut text);
-        super::memory::describe(map, &mut text);
-        super::files::describe(cx.state, map, &mut text);
+        super::memory::describe(map, &mut warnings, &mut text);
+        super::files::describe(cx.state, map, &mut warnings, &mut text);
         placed(map, &mut text);
         drained(&health, &mut text);
         gone(cx.state, &health, &mut text);
         text += &super::import::status(cx.state);
         super::load::describe(cx.state, &health, &mut text);
-        super::disks::describe(cx.state, &health, now_s, &mut text);
+        super::disks::describe(cx.state, &health, now_s, &mut warnings, &mut text);
         super::gateways::describe(cluster, &mut text);
     }
-    super::verdict::append(cx.state, Some(&health), &mut text);
+    super::verdict::append(cx.state, Some(&health), warnings, &mut text);
     cx.out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
@@ -122,9 +126,9 @@ fn troubles(cluster: &Cluster, map: &Metadata, unreached: &VecMap<NodeId, Failur
 }
 
 /// Says if a node is being refused for its version. It may be no member, and then no other line names it.
-fn incompatible(cluster: &Cluster, text: &mut String) {
+fn incompatible(cluster: &Cluster, warnings: &mut Warnings, text: &mut String) {
     if let Some((from, why)) = cluster.contact.incompatible(cluster.now_ns()) {
-        *text += &format!("REFUSED: a node at {from}: {why}\n");
+        warnings.write(text, &format!("REFUSED: a node at {from}: {why}"));
     }
 }
 
@@ -152,9 +156,7 @@ fn missing_disks(cluster: &Cluster, map: &Metadata, text: &mut String) {
 }
 
 fn address(map: &Metadata, node: NodeId) -> String {
-    map.members
-        .get(&node)
-        .map_or_else(|| format!("{node:016x}"), |member| format!("{}:{}", member.host, member.port))
+    map.members.get(&node).map_or_else(|| format!("{node:016x}"), Member::address)
 }
 
 fn count(map: &Metadata, counts: impl Fn(&Assignment) -> bool) -> usize {
@@ -177,7 +179,7 @@ fn members(cluster: &Cluster, health: &Health, text: &mut String) {
         *text += &format!(
             "{:016x}  {:<21}  {:<9}  {:<10}  {:<9}  {:>6}  {:>6}  {:>7}  {}\n",
             member.id,
-            format!("{}:{}", member.host, member.port),
+            member.address(),
             if member.memcached_port == 0 { "-".to_string() } else { member.memcached_port.to_string() },
             if member.zone.is_empty() { "-" } else { &member.zone },
             standing,
@@ -208,15 +210,15 @@ fn voters(health: &Health, text: &mut String) {
 }
 
 /// Warns of members that are on probation or busy, or whose clocks are wrong.
-fn sick_nodes(cluster: &Cluster, map: &Metadata, text: &mut String) {
+fn sick_nodes(cluster: &Cluster, map: &Metadata, warnings: &mut Warnings, text: &mut String) {
     for (node, record) in probation::current(map) {
-        *text += &format!("WARNING: {}\n", record.warning(&map.name(node)));
+        warnings.write(text, &format!("WARNING: {}", record.warning(&map.name(node))));
     }
     for node in map.members.keys().filter(|node| cluster.is_busy(**node, cluster.now_ns())) {
         *text += &format!("busy: a worker of node {} is held up, or has just been\n", map.name(*node));
     }
     for (node, offset_ms) in cluster.clocks.wrong() {
-        *text += &format!("WARNING: {}\n", clocks::warning(&map.name(node), offset_ms));
+        warnings.write(text, &format!("WARNING: {}", clocks::warning(&map.name(node), offset_ms)));
     }
 }
 

@@ -13,8 +13,18 @@ const WARNING: &str = "warning";
 const DEGRADED: &str = "degraded";
 pub(crate) const UNAVAILABLE: &str = "unavailable";
 
-/// The beginnings of the lines of a status that need an administrator, although all keys may be served.
-const WARNINGS: [&str; 4] = ["WARNING: ", "REFUSED: ", "no room: ", "the files of node "];
+/// The beginnings of those lines of a status that need an administrator, although all keys may be served.
+#[derive(Default)]
+pub(super) struct Warnings(Vec<String>);
+
+impl Warnings {
+    /// Appends such a `line` to the `text`.
+    pub(super) fn write(&mut self, text: &mut String, line: &str) {
+        self.0.push(line.split_once(": ").map_or(line, |(start, _)| start).into());
+        *text += line;
+        text.push('\n');
+    }
+}
 
 /// What is wrong, with the worst first.
 #[derive(Default)]
@@ -33,7 +43,12 @@ impl Findings {
 }
 
 /// Appends the verdict to the `text` of a status. A node that is alone has no `health`.
-pub(super) fn append(state: &State, health: Option<&Health>, text: &mut String) {
+pub(super) fn append(
+    state: &State,
+    health: Option<&Health>,
+    Warnings(warnings): Warnings,
+    text: &mut String,
+) {
     let mut found = Findings::default();
     if let Err(why) = state.readiness() {
         let this = if state.cluster.is_gateway() { "gateway" } else { "node" };
@@ -42,9 +57,6 @@ pub(super) fn append(state: &State, health: Option<&Health>, text: &mut String) 
     if let Some(health) = health.filter(|health| health.map.is_founded()) {
         look_at_cluster(state, health, &mut found);
     }
-    let warnings = text.lines().filter(|line| WARNINGS.iter().any(|start| line.starts_with(start)));
-    let warnings =
-        Vec::from_iter(warnings.map(|line| line.split_once(": ").map_or(line, |(start, _)| start)));
     if let Some(first) = warnings.first() {
         let fact = if warnings.len() == 1 {
             "a line needs".into()
@@ -88,7 +100,7 @@ fn look_at_cluster(state: &State, health: &Health, found: &mut Findings) {
         );
     }
     for member in &gone {
-        let (address, id) = (format!("{}:{}", member.host, member.port), member.id);
+        let (address, id) = (member.address(), member.id);
         if map.is_up(id) {
             found.add(
                 DEGRADED,

@@ -199,7 +199,7 @@ pub fn name_of(id: NodeId) -> String {
 /// up is preferred, or with `is_gone` one that is down.
 pub fn find_one(map: &Metadata, name: &[u8], is_gone: bool) -> Result<NodeId, CmdError> {
     let text = String::from_utf8_lossy(name);
-    let by_address = |member: &&Member| format!("{}:{}", member.host, member.port) == text;
+    let by_address = |member: &&Member| member.address() == text;
     let by_name = || match text.len() {
         16 | 40 => NodeId::from_str_radix(&text, 16).ok().filter(|id| map.members.contains_key(id)),
         _ => None,

@@ -89,7 +89,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
                  [ADDR ip:port] [LADDR ip:port] [SKIPME <YES | NO>] [MAXAGE maxage] [NAME name] [DB db]>",
                 "Terminates open connections.",
             ),
-        sub("client|list", -2, list).fact(Fact::RunsOnEach)
+        sub("client|list", -2, list).fact(Fact::RunsOnEach).fact(Fact::ListsRequests)
             .flags(ADMIN)
             .tips(NONDETERMINISTIC)
             .complexity("O(N)")

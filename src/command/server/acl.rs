@@ -4,27 +4,29 @@
 //! connections of a deleted user are closed, as are those with subscriptions that their user is no longer
 //! allowed to have.
 
+use super::acl_files::parse_file;
+pub use super::acl_files::{changed_user_lines, load_users};
 use super::container;
 use super::introspect::CATEGORY_NAMES;
 use super::shared_settings;
 use crate::cluster::metadata::{Setting, Settings};
-use crate::config::{Caller, UserLine, acl_file, id, odd_space};
+use crate::config::{Caller, acl_file, id};
 use crate::engine::admit::{permission, users};
 use crate::engine::error::{self, CmdError, bad_subcommand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags, reply_help};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::{parse, table};
-use crate::error::Error;
 use crate::state::State;
 use crate::state::acl::catalogue::{Catalogue, Named};
 use crate::state::acl::edit::Edit;
-use crate::state::acl::rules::{RuleError, Rules, merge_selectors};
+use crate::state::acl::rules::Rules;
 use crate::state::acl::selector::Selector;
-use crate::state::acl::{Acl, Changed, SetError, User, has_blanks};
+use crate::state::acl::{Changed, SetError, User, has_blanks};
 use crate::state::clients::ClientShared;
 use crate::state::pubsub::Kind;
 use crate::text::number::parse_i64;
+use crate::text::secret;
 use shoal_protocol::resp::{Args, Output};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,6 +92,7 @@ pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
             .doc("6.0.0", "", "Reloads the rules from the configured ACL file."),
         sub("acl|log", -2, ADMIN, log)
             .fact(Fact::RunsOnEach)
+            .fact(Fact::ListsRequests)
             .complexity("O(N)")
             .history(&[("7.2.0", "Added entry ID, timestamp created, and timestamp last updated.")])
             .doc("6.0.0", "[count | RESET]", "Lists recent security events generated due to ACL rules."),
@@ -129,77 +132,6 @@ pub fn catalogue() -> Catalogue {
         }
     };
     Catalogue::new(table::all().map(named).collect(), CATEGORY_NAMES)
-}
-
-/// Creates the users defined in the configuration or in the ACL file. Called when a node starts.
-pub fn load_users(state: &State) -> Result<(), Error> {
-    let lines = state.config.users();
-    state.declared.update(|declared| declared.damage = state.config.damage.clone());
-    if let Some(path) = acl_file::path(&state.config) {
-        if !lines.is_empty() {
-            let text =
-                "'user' lines and an 'aclfile' cannot stand together: which of them holds would be a guess";
-            return Err(Error::Conflict(text.to_string()));
-        }
-        let text = acl_file::read(&path).map_err(|source| Error::Read { path, source })?;
-        let users = parse_file(state, &text).map_err(Error::Conflict)?;
-        state.declared.update(|declared| declared.damage.note(&text));
-        state.acl.replace(users, all_channels(state));
-        return Ok(());
-    }
-    let mut seen: Vec<&[u8]> = Vec::new();
-    for line in lines {
-        let Some((name, words)) = line.split_first() else { continue };
-        let shown = String::from_utf8_lossy(name);
-        let refused = |what: &str| {
-            // Such a character may have joined a password to the name or the rule that would be shown.
-            Err(Error::Conflict(match odd_space(&line.join(&b' ')) {
-                Some(odd) => format!("error in the declaration of user number {}: {odd}", seen.len() + 1),
-                None => format!("error in the declaration of the user '{shown}': {what}"),
-            }))
-        };
-        if has_blanks(name) {
-            return refused("names of users cannot contain blanks");
-        }
-        if seen.contains(&&**name) {
-            return refused("Duplicate user found. A user can only be defined once in config files");
-        }
-        match state.acl.define_user(name, words.iter().map(Vec::as_slice), all_channels(state)) {
-            Ok(user) if !user.rules().enabled => {
-                tracing::info!("the user '{shown}' is disabled: there is no 'on' among its rules");
-            }
-            Ok(_) => {}
-            Err(SetError::Rule(rule, why @ RuleError::Unknown)) => {
-                return refused(&format!("{}: {}", String::from_utf8_lossy(&rule), why.text()));
-            }
-            // Any other rule may be a mistyped password, so it is not shown.
-            Err(SetError::Rule(_, why)) => return refused(why.text()),
-            Err(SetError::OpenSelector(_)) => return refused("a parenthesis is not closed"),
-        }
-        seen.push(name);
-    }
-    Ok(())
-}
-
-/// The users as `user` lines for the configuration file; `None` if they are still those that it defines.
-pub fn changed_user_lines(state: &State) -> Option<Vec<UserLine>> {
-    let configured = Acl::new(catalogue(), all_channels(state));
-    configured.set_default_password(&state.config.text(id::REQUIREPASS));
-    for (name, words) in state.config.users().iter().filter_map(|line| line.split_first()) {
-        let _ = configured.define_user(name, words.iter().map(Vec::as_slice), all_channels(state));
-    }
-    let lines = user_lines(&state.acl);
-    (lines != user_lines(&configured)).then_some(lines)
-}
-
-/// All users as `user` lines.
-fn user_lines(acl: &Acl) -> Vec<UserLine> {
-    let words = |user: Arc<User>| {
-        let rules = user.rules().describe();
-        let rules = rules.split(|byte| *byte == b' ').map(<[u8]>::to_vec);
-        std::iter::once(user.name.to_vec()).chain(rules).collect()
-    };
-    acl.users().into_iter().map(words).collect()
 }
 
 /// A user as a setting shared by all nodes of a cluster.
@@ -282,7 +214,7 @@ pub(super) fn warn_of_void_password(state: &State) {
     }
 }
 
-fn all_channels(state: &State) -> bool {
+pub(super) fn all_channels(state: &State) -> bool {
     state.config.choice(id::ACL_PUBSUB_DEFAULT) == "allchannels"
 }
 
@@ -497,14 +429,8 @@ fn genpass(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let bits = bits.ok_or(CmdError::new(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
     ))?;
-    let mut bytes = [0; MAX_BITS / 8];
-    let digits = bits.div_ceil(4);
-    let bytes = &mut bytes[..digits.div_ceil(2)];
-    if getrandom::fill(bytes).is_err() {
-        return Err(CmdError::new("ERR The system has no random numbers to give"));
-    }
-    let mut password: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    password.truncate(digits);
+    let password = secret::new(bits.div_ceil(4));
+    let password = password.map_err(|_| CmdError::new("ERR The system has no random numbers to give"))?;
     cx.out.bulk(password.as_bytes());
     Ok(())
 }
@@ -610,72 +536,6 @@ fn load(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     super::declared::note_users(cx.state, true);
     cx.out.ok();
     Ok(())
-}
-
-/// Parses an ACL file; returns its users, or all errors in it.
-fn parse_file(state: &State, text: &[u8]) -> Result<BTreeMap<Box<[u8]>, Rules>, String> {
-    let file = state.config.text(id::ACLFILE);
-    let terms = state.acl.terms(all_channels(state));
-    let mut users: BTreeMap<Box<[u8]>, Rules> = BTreeMap::new();
-    let mut errors = String::new();
-    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let (place, odd, start) = (format!("{file}:{}", number + 1), odd_space(line), errors.len());
-        let mut wrong = |what: String| match &odd {
-            None => errors.push_str(&what),
-            // It may have joined a password to the word that would be shown.
-            Some(odd) if errors.len() == start => errors.push_str(&format!("{place}: {odd}. ")),
-            Some(_) => {}
-        };
-        let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        // Later in a line, `#` begins the digest of a password.
-        let Some(first) = words.next().filter(|first| !first.starts_with(b"#")) else { continue };
-        let Some(name) = words.next().filter(|_| first == b"user") else {
-            wrong(format!("{place} should start with user keyword followed by the username. "));
-            continue;
-        };
-        let shown = String::from_utf8_lossy(name);
-        if has_blanks(name) {
-            wrong(format!("'{place}: username '{shown}' contains invalid characters. "));
-            continue;
-        }
-        if users.contains_key(name) {
-            wrong(format!("WARNING: Duplicate user '{shown}' found on line {}. ", number + 1));
-            continue;
-        }
-        let mut rules = Rules::new(terms);
-        match merge_selectors(words.map(<[u8]>::trim_ascii)) {
-            Err(_) => wrong(format!("{place}: Unmatched parenthesis in selector definition.")),
-            Ok(words) => {
-                let mut told = false;
-                for word in words {
-                    match rules.apply(terms, &word) {
-                        Ok(()) => {}
-                        // An unknown rule cannot contain a secret.
-                        Err(why @ RuleError::Unknown) => {
-                            let word = String::from_utf8_lossy(&word);
-                            let what = why.text();
-                            wrong(format!("{place}: Error in applying operation '{word}': {what}. "));
-                        }
-                        // Only the first of these errors is reported, because it may have caused the others.
-                        Err(why) if !std::mem::replace(&mut told, true) => {
-                            wrong(format!("{place}: {}. ", why.text()));
-                        }
-                        Err(_) => {}
-                    }
-                }
-            }
-        }
-        if let Some(odd) = odd.filter(|_| errors.len() == start) {
-            tracing::warn!("{place}: {odd}");
-        }
-        users.insert(name.into(), rules);
-    }
-    if errors.is_empty() {
-        return Ok(users);
-    }
-    errors
-        .push_str("WARNING: ACL errors detected, no change to the previously active ACL rules was performed");
-    Err(errors)
 }
 
 /// ACL SAVE

@@ -27,12 +27,16 @@ pub const COMMANDS: &[Command] = &[command("latency", -2, Group::Server, contain
     .fact(Fact::RunsOnEach)
     .doc("2.8.13", "", "A container for latency diagnostics commands.")
     .subcommands(&[
-        sub("latency|doctor", 2, doctor).doc(
+        sub("latency|doctor", 2, doctor).fact(Fact::ListsRequests).doc(
             "2.8.13",
             "",
             "Returns a human-readable latency analysis report.",
         ),
-        sub("latency|graph", 3, graph).doc("2.8.13", "event", "Returns a latency graph for an event."),
+        sub("latency|graph", 3, graph).fact(Fact::ListsRequests).doc(
+            "2.8.13",
+            "event",
+            "Returns a latency graph for an event.",
+        ),
         sub("latency|help", 2, help).flags(flags([flag::LOADING, flag::STALE])).tips(&[]).doc(
             "2.8.13",
             "",
@@ -43,17 +47,17 @@ pub const COMMANDS: &[Command] = &[command("latency", -2, Group::Server, contain
             "[command [command ...]]",
             "Returns the cumulative distribution of latencies of a subset or all commands.",
         ),
-        sub("latency|history", 3, history).doc(
+        sub("latency|history", 3, history).fact(Fact::ListsRequests).doc(
             "2.8.13",
             "event",
             "Returns timestamp-latency samples for an event.",
         ),
-        sub("latency|latest", 2, latest).doc(
+        sub("latency|latest", 2, latest).fact(Fact::ListsRequests).doc(
             "2.8.13",
             "",
             "Returns the latest latency samples for all events.",
         ),
-        sub("latency|reset", -2, reset).tips(RESET_TIPS).doc(
+        sub("latency|reset", -2, reset).fact(Fact::ListsRequests).tips(RESET_TIPS).doc(
             "2.8.13",
             "[event [event ...]]",
             "Resets the latency data for one or more events.",

@@ -10,7 +10,7 @@ use super::acl;
 use crate::cluster::declared::Item;
 use crate::cluster::key::Key;
 use crate::cluster::metadata::{Agreed, Setting, Settings};
-use crate::command::script::function;
+use crate::command::script::{self, function};
 use crate::config::table::Id;
 use crate::config::upstream::{self, without_secrets};
 use crate::config::{self, Caller};
@@ -271,4 +271,5 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
         _ => None,
     });
     function::adopt(state, &mut Clock::new(), libraries.collect_tree())
+        && script::adopt_flush(state, before, settings)
 }

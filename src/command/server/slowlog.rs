@@ -23,6 +23,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 pub const COMMANDS: &[Command] = &[
     command("slowlog", -2, Group::Server, container)
         .fact(Fact::RunsOnEach)
+        .fact(Fact::ListsRequests)
         .doc("2.2.12", "", "A container for slow log commands.")
         .subcommands(&[
             sub("slowlog|get", -2, slowlog_get)
@@ -48,6 +49,7 @@ pub const COMMANDS: &[Command] = &[
         ]),
     command("commandlog", -2, Group::Server, container)
         .fact(Fact::RunsOnEach)
+        .fact(Fact::ListsRequests)
         .doc("8.1.0", "", "A container for command log commands.")
         .subcommands(&[
             sub("commandlog|get", 4, commandlog_get).tips(GET_TIPS).complexity("O(N)").doc(

@@ -4,7 +4,9 @@
 
 use crate::engine::client::{Client, Ending, Login};
 use crate::engine::context::RequestContext;
-use crate::engine::error::CmdError;
+use crate::engine::error::{self, CmdError};
+use crate::engine::table::command::{Command, Group, flag};
+use crate::engine::table::facts::Fact;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::cluster::users::Users;
@@ -40,6 +42,14 @@ fn decide(state: &State, client: &mut Client) -> bool {
         assume(state, client, &client.user);
     }
     true
+}
+
+/// Keeps strangers from administering a gateway that does not know yet whether its cluster has passwords. They may ask why it waits.
+#[cold]
+pub(super) fn admit_at_new_gateway(context: &RequestContext, command: &Command) -> Result<(), CmdError> {
+    let is_report = command.group == Group::Cluster && command.is(Fact::RunsOnEach);
+    let is_stranger = context.client.login != Login::Exempt && context.state.lacks_all_users();
+    if is_stranger && command.flags.has(flag::ADMIN) && !is_report { Err(error::LEARNING) } else { Ok(()) }
 }
 
 /// Notes that `client` is about to act as `user`, if it is provisional.

@@ -69,6 +69,8 @@ pub(crate) enum Fact {
     AskedOfEachNode,
     /// CLUSTER EACH may run it.
     RunsOnEach,
+    /// It lists single requests or clients. Members do not know those of gateways, so CLUSTER EACH asks the gateways too.
+    ListsRequests,
     /// Its reply is the same on any node and for any client.
     Anywhere,
     /// Fails while writes do, and at a node that is cut off, as clients check a server's health with it.

@@ -88,6 +88,7 @@ impl Membership {
                 self.state.cluster.sponsor.urgent.increase();
                 Ok(Vec::new())
             }
+            Question::Probe => Ok(Vec::new()),
             Question::IsRunning(number) => encode(&participant::is_running(&self.state, number)),
             Question::Survey(question) => {
                 let (done, answer) = tokio::sync::oneshot::channel();

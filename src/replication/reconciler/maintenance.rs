@@ -53,7 +53,7 @@ impl Reconciler {
             self.apply_after_leases(state, &map, now_ns);
             self.assign_deferred(state, &map, now_ns);
 
-            let calls = state.stats.commands_processed();
+            let calls = state.stats.activity();
             if calls != self.calls {
                 self.calls = calls;
                 self.served_ns = Some(now_ns);

@@ -94,17 +94,20 @@ impl Monitors {
         }
     }
 
-    /// Sends a line, including its line ending, to all monitors. A label goes before its first argument.
+    /// Sends a line, including its line ending, to all monitors.
     pub fn tell(&self, line: Vec<u8>) {
         let line: Arc<[u8]> = line.into();
         for Monitor { client, labelled } in self.list.read().iter() {
             client.send(Mail::Push(match labelled {
                 None => Arc::clone(&line),
-                Some((label, _)) => {
-                    let (head, args) = line.split_at(memchr::memchr(b'"', &line).unwrap_or(1));
-                    [head, b"[", label.as_bytes(), b"] ", args].concat().into()
-                }
+                Some((label, _)) => with_label(&line, label).into(),
             }));
         }
     }
+}
+
+/// Puts the name of a node before the first argument of a `line`.
+pub(crate) fn with_label(line: &[u8], label: &str) -> Vec<u8> {
+    let (head, args) = line.split_at(memchr::memchr(b'"', line).unwrap_or(1));
+    [head, b"[", label.as_bytes(), b"] ", args].concat()
 }

@@ -28,6 +28,8 @@ pub(crate) enum Question {
     IsRunning(u64),
     /// Answered as that of another member: see `broadcast/survey.rs`.
     Survey(Vec<u8>),
+    /// Any answer shows that it runs.
+    Probe,
 }
 
 /// What a gateway tells of itself, for administrators.
@@ -79,6 +81,8 @@ pub(crate) struct Gateways {
     known: Mutex<VecMap<NodeId, Known>>,
     /// Grows whenever one has applied further settings.
     pub(crate) progress: EventCount,
+    /// Grows with each request for a lease.
+    asked: EventCount,
     /// Requests to the leader, on their way to the membership thread. Gateways send their own here too.
     pub(crate) listings: Mailbox<Listing>,
 }
@@ -112,9 +116,16 @@ impl Gateways {
             known.leased_until_ns = known.leased_until_ns.max(now_ns + length_ns);
             has_advanced = std::mem::replace(&mut known.applied, applied) != applied;
         });
+        self.asked.increase();
         if has_advanced {
             self.progress.increase();
         }
+    }
+
+    /// Ready once any gateway next asks for a lease.
+    pub(crate) async fn await_lease(&self) {
+        let seen = self.asked.get();
+        self.asked.wait_for(|asked| asked != seen).await;
     }
 
     /// The gateways that have a lease of this member, and when each ends.

@@ -7,6 +7,7 @@
 //! *provisional*: they reach no keys until the node is back, and are closed if their user has lost a password or right meanwhile.
 
 use crate::cluster::metadata::Agreed;
+use crate::config::features::Features;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::acl::rules::Rules;
@@ -123,6 +124,11 @@ impl State {
         !self.cluster.knows_settings() && self.cluster.users.stored.lock().is_none()
     }
 
+    /// Whether this is a gateway that has yet to reach its cluster. It can tell no right password from a wrong one.
+    pub(crate) fn lacks_all_users(&self) -> bool {
+        self.cluster.is_gateway() && self.has_only_own_users()
+    }
+
     /// Ready once `is_enough` accepts how well the users are known.
     pub(crate) async fn users_are(&self, is_enough: impl Fn(Users) -> bool) {
         self.cluster.users.news.wait_for(|_| is_enough(self.users())).await;
@@ -143,6 +149,9 @@ impl State {
             Users::Stale => {}
         }
         if users == Users::Current {
+            if self.config.switches.on().any(Features::NEW_GATEWAY) {
+                self.config.switches.set(Features::NEW_GATEWAY, false);
+            }
             self.check_sessions();
         } else {
             knowledge.wake();

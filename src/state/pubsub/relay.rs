@@ -69,15 +69,24 @@ impl State {
 
     /// Releases the notices that are held for the clients of `gateway`, whose link has ended, here and at the other gateways.
     pub(crate) fn note_gateway_gone(&self, gateway: NodeId) {
+        self.release_for(gateway, is_gateway);
+    }
+
+    /// Releases them at the other members too, as only its sponsor notices that a gateway hangs.
+    pub(crate) fn note_gateway_hung(&self, gateway: NodeId) {
+        if self.may_relay() {
+            self.release_for(gateway, |_| true);
+        }
+    }
+
+    fn release_for(&self, gateway: NodeId, is_told: fn(NodeId) -> bool) {
         if !self.audience.is_holding.load(Ordering::Acquire) && !self.has_subscribers() {
             return;
         }
         self.release_orphans_of(gateway);
         let parcel = Parcel::new(Item::GatewayGone(gateway));
         for node in self.audience.neighbours.read().iter() {
-            if is_gateway(node.outbox.node)
-                && node.outbox.node != gateway
-                && node.subscribers.read().hears_any()
+            if is_told(node.outbox.node) && node.outbox.node != gateway && node.subscribers.read().hears_any()
             {
                 node.outbox.push(Arc::clone(&parcel), Waits::default());
             }

@@ -38,13 +38,22 @@ impl Errors {
             Some(end) if end < 32 => &text[..end],
             _ => b"ERR",
         };
+        self.add(code, 1, made_up);
+    }
+
+    /// Adds what a gateway has counted. Each one may bring other codes that scripts have made up.
+    pub(super) fn add_of_gateway(&self, code: &[u8], more: u64) {
+        self.add(code, more, !REFUSALS.iter().chain(&OUTAGES).any(|known| known.as_bytes() == code));
+    }
+
+    fn add(&self, code: &[u8], more: u64, made_up: bool) {
         let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(code) {
-            *count += 1;
+            *count += more;
         } else if made_up && counts.len() >= MAX_CODES {
-            *counts.entry(OVERFLOW.into()).or_default() += 1;
+            *counts.entry(OVERFLOW.into()).or_default() += more;
         } else {
-            counts.insert(code.into(), 1);
+            counts.insert(code.into(), more);
         }
     }
 

@@ -49,6 +49,10 @@ impl Histogram {
         self.counts[bucket(nanos.min(MAX))].add(1);
     }
 
+    pub(super) fn counters(&self) -> &[Counter] {
+        &*self.counts
+    }
+
     /// Resets all counts.
     pub fn reset(&self) {
         self.counts.iter().for_each(Counter::reset);

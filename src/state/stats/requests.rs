@@ -55,9 +55,12 @@ impl RequestTimes {
         self.sum_us.add(requests.wrapping_mul(micros));
     }
 
+    pub(super) fn counters(&self) -> Vec<&Counter> {
+        std::iter::once(&self.sum_us).chain(&self.counts).collect()
+    }
+
     pub(super) fn reset(&self) {
-        self.sum_us.reset();
-        self.counts.iter().for_each(Counter::reset);
+        self.counters().into_iter().for_each(Counter::reset);
     }
 }
 

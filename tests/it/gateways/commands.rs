@@ -7,7 +7,7 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, memcache};
 
 use super::{converse, figure, gateway, next};
-use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with};
+use crate::harness::cluster::{Cluster, SETTLES, cluster_port, key_at, member_with};
 use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 
@@ -37,12 +37,26 @@ fn transactions_scripts_and_blocking_span_all_nodes() {
     client.send(&["BLPOP", &a, &b, "0"]).expect("sent");
     assert_eq!(says(&mut other, &format!("RPUSH {b} job")), ":1");
     assert_eq!(next(&mut client), format!("[\"{b}\" \"job\"]"));
+}
 
-    let digest = text(&client.line("SCRIPT LOAD \"return 1\"").expect("a reply"));
-    assert_eq!(says(&mut other, &format!("SCRIPT EXISTS {digest}")), "[:1]");
-    assert_eq!(says(&mut client, "SCRIPT FLUSH"), "+OK");
-    assert_eq!(says(&mut other, &format!("SCRIPT EXISTS {digest}")), "[:0]");
-    assert_eq!(says(&mut client, &format!("SCRIPT EXISTS {digest}")), "[:0]");
+#[test]
+fn a_flush_of_scripts_from_anywhere_reaches_all_gateways() {
+    let cluster = Cluster::start(2);
+    let gateways = [(); 2].map(|()| gateway(&cluster, &[]));
+    let (mut client, mut other) = (gateways[0].connect(), cluster.nodes[1].connect());
+    for admin in [&gateways[0], &gateways[1], &cluster.nodes[0]] {
+        let digest = text(&client.line("SCRIPT LOAD \"return 1\"").expect("a reply"));
+        assert_eq!(says(&mut other, &format!("SCRIPT EXISTS {digest}")), "[:1]");
+        assert_eq!(says(&mut admin.connect(), "SCRIPT FLUSH"), "+OK");
+        assert_eq!(says(&mut other, &format!("SCRIPT EXISTS {digest}")), "[:0]");
+        assert_eq!(says(&mut client, &format!("SCRIPT EXISTS {digest}")), "[:0]");
+        assert!(says(&mut client, &format!("EVALSHA {digest} 0")).starts_with("-NOSCRIPT"));
+    }
+    // Only the gateway knows a script without keys, and it passes this transaction on whole.
+    assert_eq!(says(&mut client, "EVAL \"return 2\" 0"), ":2");
+    let digest = text(&client.line("EVAL \"return redis.sha1hex('return 2')\" 0").expect("a reply"));
+    let queued = ["SET key 1", "SCRIPT FLUSH"].map(|line| (line, "+QUEUED"));
+    converse(&mut client, &[("MULTI", "+OK"), queued[0], queued[1], ("EXEC", "[+OK +OK]")]);
     assert!(says(&mut client, &format!("EVALSHA {digest} 0")).starts_with("-NOSCRIPT"));
 }
 
@@ -186,5 +200,25 @@ fn its_reads_stay_in_its_zone_and_are_never_stale() {
             }
             served() == before
         });
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_pipeline_may_return_more_than_one_request_may() {
+        const READS: usize = 900;
+        let cluster = Cluster::start(2);
+        let gateway = gateway(&cluster, &[]);
+        let (mut client, value) = (gateway.connect(), "x".repeat(1 << 20));
+        assert_eq!(client.call(&["SET", "large", &value]).expect("a reply").to_string(), "+OK");
+        // After short answers, a whole pipeline is sent at once.
+        (0..60).for_each(|_| assert_eq!(says(&mut client, "GET missing"), "nil"));
+        client.send_raw("GET large\r\n".repeat(READS).as_bytes()).expect("sent");
+        for _ in 0..READS {
+            let reply = client.recv_within(SETTLES).expect("no failure").expect("a reply");
+            assert!(text(&reply) == value, "{:.200}", reply.to_string());
+        }
     }
 }

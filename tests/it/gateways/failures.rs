@@ -55,7 +55,10 @@ fn it_starts_before_its_cluster() {
     let gateway = gateway_of(&format!("127.0.0.1:{port}@{cluster_port}"), &[]);
     let mut client = gateway.connect();
     harness::eventually("it says why it waits", || log(&gateway).contains("cannot join by"));
-    assert!(says(&mut gateway.connect(), "AUTH word").starts_with("-LOADING"));
+    let mut stranger = gateway.connect();
+    for line in ["AUTH word", "CONFIG SET timeout 1", "CLIENT PAUSE 9000", "SHUTDOWN"] {
+        assert!(says(&mut stranger, line).starts_with("-LOADING"), "{line}");
+    }
     let status = harness::command().args(["status", "-a", "word", &gateway.resp_addr().to_string()]).output();
     assert!(
         status.expect("it runs").stdout.starts_with(b"unavailable: this gateway does not serve (joining")
@@ -70,6 +73,7 @@ fn it_starts_before_its_cluster() {
     let node = shoal_testkit::Server::other(command, Some(addr), None).expect("it starts");
     assert_eq!(next(&mut client), "+OK");
     assert_eq!(says(&mut node.connect(), "GET early"), "\"1\"");
+    assert_eq!(says(&mut client, "CONFIG SET timeout 100"), "+OK");
 }
 
 mod long {

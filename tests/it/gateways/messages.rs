@@ -1,5 +1,6 @@
 //! Subscribers, publishers and caching clients at gateways.
 
+use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{converse, gateway, next};
@@ -71,4 +72,47 @@ fn the_subscribers_of_a_gateway_that_has_hung_are_closed() {
     assert_eq!(says(&mut subscriber, "SUBSCRIBE news"), "[\"subscribe\" \"news\" :1]");
     assert_eq!(says(&mut publisher, "PUBLISH news again"), ":1");
     assert_eq!(next(&mut subscriber), "[\"message\" \"news\" \"again\"]");
+}
+
+#[test]
+fn a_subscription_holds_at_once_in_a_proxy_of_memcached() {
+    let Ok(upstream) = Server::memcached(&[]) else { return shoal_testkit::missing("memcached") };
+    let list = format!("memcached {}", upstream.memcached_addr());
+    let cluster = Cluster::start_with(2, &["--upstream-mode", "proxy", "--upstream", &list]);
+    let gateway = gateway(&cluster, &[]);
+    let mut publisher = cluster.nodes[0].connect();
+    for (round, server) in [&gateway, &cluster.nodes[1]].repeat(10).into_iter().enumerate() {
+        let mut subscriber = server.connect();
+        assert!(says(&mut subscriber, &format!("SUBSCRIBE {round}")).ends_with(":1]"));
+        assert_eq!(says(&mut publisher, &format!("PUBLISH {round} first")), ":1");
+        assert!(next(&mut subscriber).ends_with("\"first\"]"));
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_events_that_a_hung_gateway_holds_are_released() {
+        // With this lease, events are released in any case only long after a client has given up.
+        let directives = ["--cluster-lease-time", "3000", "--notify-keyspace-events", "E$"];
+        let cluster = Cluster::start_with(3, &directives);
+        let gateways = [(); 2].map(|()| gateway(&cluster, &directives));
+        let mut subscribers =
+            cluster.nodes.iter().chain(&gateways[1..]).map(|it| it.connect()).collect::<Vec<_>>();
+        subscribers
+            .iter_mut()
+            .for_each(|it| assert!(says(it, "SUBSCRIBE __keyevent@0__:set").ends_with(":1]")));
+        let [slow, fast] = [0, 1].map(|node| key_at(&cluster.nodes[node], "key"));
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "CLIENT PAUSE 60000 WRITE"), "+OK");
+        let mut writer = gateways[0].connect();
+        writer.send_raw(format!("SET {slow} 1\r\nSET {fast} 1\r\n").as_bytes()).expect("sent");
+        let mut reader = cluster.nodes[1].connect();
+        cluster
+            .await_that("the later write has run", || says(&mut reader, &format!("EXISTS {fast}")) == ":1");
+        signal(&gateways[0], "STOP");
+        for subscriber in &mut subscribers {
+            assert_eq!(next(subscriber), format!("[\"message\" \"__keyevent@0__:set\" \"{fast}\"]"));
+        }
+    }
 }

@@ -91,6 +91,12 @@ fn the_image_rewrites_its_file_and_checks_its_health_however_it_is_started() {
     let Some(image) = Image::build() else { return };
     let entry = &image.entry_point;
     assert!(image.health().starts_with("exit status: 1, no node answers"), "{}", image.health());
+    for (command, start) in
+        [("status --help", "Usage: shoal status"), ("shoal help init", "Usage: shoal init")]
+    {
+        let printed = image.machine.run(&format!("{entry} {command}"));
+        assert!(printed.starts_with(start), "{printed}");
+    }
 
     // Only the image's own command line gets the admin port, and only beside a plain port.
     for (line, client, admin_port) in [
