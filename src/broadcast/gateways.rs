@@ -39,11 +39,6 @@ impl Answer {
     }
 }
 
-/// The name of the gateway at `address`. A member on its machine may have the same port.
-pub(crate) fn name_of(address: &str) -> String {
-    format!("gateway@{address}")
-}
-
 /// The answers of all gateways but this node to an encoded `question`. If that `changes` something, it is never sent twice.
 pub(super) async fn ask_all(
     worker: &Rc<Worker>,
@@ -67,7 +62,8 @@ pub(super) async fn ask_linked(state: &State, question: &[u8], asker: NodeId) ->
     all.iter().for_each(|(_, profile)| *at_address.entry(&profile.address).or_default() += 1);
     let asking = all.iter().filter(|(node, _)| *node != asker).map(|(node, profile)| {
         let is_shared = at_address[&profile.address.as_str()] > 1;
-        let name = name_of(&if is_shared { format!("{node:016x}") } else { profile.address.clone() });
+        let name =
+            gateways::name_of(&if is_shared { format!("{node:016x}") } else { profile.address.clone() });
         let answer = timeout(cluster.stretched(TIMEOUT), cluster.gateways.ask(*node, &question));
         async move {
             let bytes = match answer.await {

@@ -200,7 +200,7 @@ async fn ask_gateways(worker: &Rc<Worker>, question: &Question) -> Answers {
         |answer: &gateways::Answer| (answer.name.clone(), answer.bytes(&worker.state).map(Vec::from));
     match gateways::ask_all(worker, &postcard::to_stdvec(question).unwrap_or_default(), false).await {
         Ok(answers) => answers.iter().map(unpack).collect(),
-        Err(silence) => vec![(gateways::name_of("*"), Err(silence))],
+        Err(silence) => vec![(crate::cluster::gateways::name_of("*"), Err(silence))],
     }
 }
 

@@ -23,6 +23,11 @@ pub(crate) fn is_gateway(node: NodeId) -> bool {
     node & TAG_MASK == ALL
 }
 
+/// The name of the gateway at `address`. A member on its machine may have the same port.
+pub(crate) fn name_of(address: &str) -> String {
+    format!("gateway@{address}")
+}
+
 /// The identifier for a process of a gateway.
 pub(crate) fn new_gateway_id() -> NodeId {
     ALL | fastrand::u64(PROPOSERS..=!TAG_MASK)

@@ -1,7 +1,7 @@
 //! CLUSTER EACH: runs a command that concerns a single node on every node. `broadcast/survey.rs` asks them.
 
 use super::view::View;
-use crate::broadcast::gateways;
+use crate::cluster::gateways;
 use crate::cluster::metadata::Member;
 use crate::command::server::persistence;
 use crate::engine::admit::{permission, users};
