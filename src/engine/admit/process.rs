@@ -8,6 +8,7 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::engine::{place, reply};
 use crate::memory::{self, For, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
 use crate::process::uptime_ns;
@@ -21,6 +22,10 @@ use std::sync::atomic::Ordering::Relaxed;
 const ARGUMENT_BYTES: usize = 96;
 /// A line of MONITOR has up to four bytes for each one of the request, and is copied once.
 const MONITOR_COPIES: usize = 8;
+/// The coordinator of a distributed transaction has a key so many more times: in its plan, its locks, its copies and their messages.
+const COORDINATED_KEY_COPIES: usize = 8;
+/// The copies of a key up to this length are left to the reserve.
+const SHORT_KEY_BYTES: usize = 1 << 10;
 /// What a connection may say about itself while memory is short.
 const MAX_NAME_BYTES: usize = 4 << 10;
 /// How long an import waits for memory that it has been refused, in ns.
@@ -101,6 +106,11 @@ fn try_admit(
     }
     let mut cost: usize =
         commands(client, command, args).map(|(command, args)| cost(state, command, args)).sum();
+    if state.cluster.is_on() && is_own {
+        let each = commands(client, command, args);
+        cost +=
+            each.map(|(command, args)| cost_of_coordinating(command, args, queue.is_some())).sum::<usize>();
+    }
     if client.multi.is_none() && stays_in_its_input(command, args) {
         cost -= bytes;
     }
@@ -185,6 +195,16 @@ fn cost(state: &State, command: &Command, args: Args) -> usize {
     let own = if command.flags.has(flag::WRITE) { 1 + state.copies_of_a_change() } else { 3 };
     let monitored = if state.monitors.any() { MONITOR_COPIES } else { 0 };
     args.extent() * (own + forwarded + monitored) + args.len() * ARGUMENT_BYTES
+}
+
+/// What the long keys of a command take beyond its [`cost`], if it may be part of a distributed transaction.
+fn cost_of_coordinating(command: &Command, args: Args, is_queued: bool) -> usize {
+    let (mut keys, mut bytes) = (0, 0);
+    spec::visit(command, args, &mut |at, _| {
+        keys += 1;
+        bytes += args.get(at).map(<[u8]>::len).filter(|len| *len > SHORT_KEY_BYTES).unwrap_or(0);
+    });
+    if keys > 1 || is_queued || command.flags.has(flag::SCRIPT) { bytes * COORDINATED_KEY_COPIES } else { 0 }
 }
 
 /// Whether a request stores one huge string, which needs no copy (`store/prepared.rs`).
