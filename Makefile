@@ -3,7 +3,7 @@
 
 .PHONY: run cluster dist deb release check test test-long build-tests nextest test-rust test-docs test-clients test-sessions test-host features \
 	lowest-versions test-upgrade sim test-operator test-history test-limits test-pods lint lint-scripts lint-clients lint-packages test-packages test-platforms bench-compare bench-compare-quick \
-	bench-targets bench-production bench-sweep bench-counts bench-gateways bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
+	bench-targets bench-production bench-sweep bench-counts bench-compression bench-gateways bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
 	test-release test-long-pool test-long-sim test-release-pool prepare-clients prepare-upgrade
 
 # Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
@@ -149,7 +149,7 @@ test-host: build-tests
 
 # Whether the library compiles with each of its features alone.
 features:
-	for feature in mimalloc lua admin tls tower-sessions uuid; do \
+	for feature in mimalloc lua admin tls compression tower-sessions uuid; do \
 		cargo clippy --no-default-features --features $$feature --lib -- -D warnings || exit; \
 	done
 
@@ -212,7 +212,7 @@ lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run benches/build-dist tests/parts tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
 	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
-	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/gateways.py benches/rolling_restart.py benches/shared_lines.py packages/licences.py
+	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/compression.py benches/gateways.py benches/rolling_restart.py benches/shared_lines.py packages/licences.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
@@ -268,6 +268,11 @@ bench-sweep: dist
 bench-counts:
 	cargo build --release
 	benches/cluster_counts.py target/release/shoal
+
+# Memory, hits and CPU time with real pages, with and without compression; needs valkey-server.
+bench-compression:
+	cargo build --release
+	benches/compression.py target/release/shoal $(OPTIONS)
 
 # The start, memory and idle load of gateways, and a request beside one through HAProxy; needs haproxy and redis-benchmark.
 bench-gateways:

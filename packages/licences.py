@@ -40,6 +40,8 @@ def texts_of(folder: Path, expression: str) -> list[str]:
     """The licences and notices of a crate, and of the C libraries in its subfolders."""
     files = [path for path in sorted(folder.rglob("*")) if path.is_file() and path.suffix != ".rs"]
     files = [path for path in files if re.match("licen[sc]e|copying|copyright|notice", path.name.lower())]
+    # The zstd library has a choice of BSD and GPL, and is used under the former.
+    files = [path for path in files if path.parts[-2:] != ("zstd", "COPYING")]
     if "AND" not in expression and "Apache-2.0" in re.split(" OR | ?/ ?", expression):
         others = [path for path in files if path.parent != folder or path.name.startswith("NOTICE")]
         return [APACHE, *map(read, others)]

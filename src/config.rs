@@ -320,6 +320,17 @@ impl Config {
         self.named_caches().overriding(all, |cache| cache.orders_all_writes)
     }
 
+    /// The databases with `compression yes`, likewise.
+    pub(crate) fn compressing(&self) -> u64 {
+        let all = if self.flag(id::COMPRESSION) { u64::MAX } else { 0 };
+        // A cache's setting may come from a cluster whose other nodes have the feature.
+        if optional::HAS_COMPRESSION {
+            self.named_caches().overriding(all, |cache| cache.compresses)
+        } else {
+            0
+        }
+    }
+
     /// The unsharded databases, one bit each; the last bit stands for all databases from 63 on.
     pub(crate) fn unsharded(&self) -> u64 {
         self.unsharded_with(None, &self.named_caches()).expect("stored values are valid")

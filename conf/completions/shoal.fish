@@ -126,6 +126,7 @@ complete -c shoal -n $node -l maxmemory-samples -r
 complete -c shoal -n $node -l maxmemory-eviction-tenacity -r
 complete -c shoal -n $node -l lfu-log-factor -r
 complete -c shoal -n $node -l lfu-decay-time -r
+complete -c shoal -n $node -l compression -x -a 'yes no'
 complete -c shoal -n $node -l import-mode -x -a 'yes no'
 complete -c shoal -n $node -l cache -r
 complete -c shoal -n $node -l cache-allowance -r

@@ -113,6 +113,7 @@ _shoal_words() {
             --maxmemory-eviction-tenacity
             --lfu-log-factor
             --lfu-decay-time
+            --compression
             --import-mode
             --cache
             --cache-allowance
@@ -291,6 +292,7 @@ _shoal_words() {
         *:--disable-thp | \
         *:--hide-user-data-from-log | \
         *:--syslog-enabled | \
+        *:--compression | \
         *:--import-mode | \
         *:--upstream-eject | \
         *:--upstream-read-replicas | \

@@ -125,24 +125,28 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         entered.into_iter().for_each(|mut partition| held.add(state, &mut partition, cache.db));
     }
     // Nodes add up their figures by position, also with those of other versions. So later settings come after them.
-    let [early @ .., (_, patterns), state_server_port, read_from, pipeline_order] = cache.settings();
+    let [early @ .., (_, patterns), state_server_port, read_from, pipeline_order, compression] =
+        cache.settings();
     let early: Vec<_> =
         [("name", cache.name.clone())].into_iter().chain(early).chain(cache.upstream.shown()).collect();
     // `keys` is the name of a figure.
-    let late = [("key-patterns", patterns), state_server_port, read_from, pipeline_order];
-    let figures = figures(state, cache.db, held);
+    let late = [("key-patterns", patterns), state_server_port, read_from, pipeline_order, compression];
+    let (figures, savings) = (figures(state, cache.db, held), savings(state, cache.db, held));
     let write = |out: &mut Output, (name, value): &(&str, String)| {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
     };
-    cx.out.map(early.len() + figures.len() + 1 + late.len());
+    cx.out.map(early.len() + figures.len() + 1 + late.len() + savings.len());
     early.iter().for_each(|setting| write(cx.out, setting));
     state.usage.collect();
-    for (name, value) in figures.into_iter().chain([("total-memory", state.usage.of(cache.db) as u64)]) {
-        cx.out.bulk(name.as_bytes());
-        cx.out.int(value as i64);
-    }
+    let write_figure = |out: &mut Output, (name, value): (&str, u64)| {
+        out.bulk(name.as_bytes());
+        out.int(value as i64);
+    };
+    let total = ("total-memory", state.usage.of(cache.db) as u64);
+    figures.into_iter().chain([total]).for_each(|figure| write_figure(cx.out, figure));
     late.iter().for_each(|setting| write(cx.out, setting));
+    savings.into_iter().for_each(|figure| write_figure(cx.out, figure));
     Ok(())
 }
 
@@ -160,14 +164,19 @@ pub(super) fn describe_all(cx: &mut Cx, text: &mut Vec<u8>) {
         // No policy evicts the sessions of the State Server.
         let evicts = POLICIES[state.caches.policy(&state.config, cache.db)] != "noeviction"
             && cache.state_server_port == 0;
-        let _ = write!(text, ",refused_writes={refused},evicts={}\r\n", u8::from(evicts));
+        let _ = write!(text, ",refused_writes={refused},evicts={}", u8::from(evicts));
+        for (name, value) in savings(state, cache.db, held) {
+            let _ = write!(text, ",{name}={value}");
+        }
+        text.extend_from_slice(b"\r\n");
     }
 }
 
 /// What a cache has in the partitions that this node serves.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Holdings {
     keys: usize,
+    compressed_keys: usize,
     /// Tombstones and stale values.
     remains: usize,
 }
@@ -177,6 +186,7 @@ impl Holdings {
         state.count_memory(partition);
         if let Some(own) = partition.dbs.get(db).filter(|_| partition.is_led()) {
             self.keys += own.key_count();
+            self.compressed_keys += own.savings().keys;
             self.remains += own.remains().map_or(0, Db::len);
         }
     }
@@ -193,6 +203,12 @@ fn figures(state: &State, db: usize, held: Holdings) -> Vec<(&'static str, u64)>
     sizes.into_iter().map(|(name, size)| (name, size as u64)).chain(counts).collect()
 }
 
+/// Its compressed keys, which are counted as `keys` are, and the memory that is saved, which includes copies.
+fn savings(state: &State, db: usize, held: Holdings) -> [(&'static str, u64); 2] {
+    let saved = state.compression.savings(Some(db)).bytes;
+    [("compressed_keys", held.compressed_keys as u64), ("compression_saved_bytes", saved as u64)]
+}
+
 /// CACHE LIST
 fn list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let all = cx.state.caches.all();
@@ -207,7 +223,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         "SET <name> [<setting>=<value> ...]",
         "    Create a cache, or change some of its settings: db, maxmemory, policy, ttl, sliding, ack,",
         "    sharded, replicated, tombstone, stale, keys, port, memcached-port, state-server-port,",
-        "    upstream and upstream-*.",
+        "    read-from, pipeline-order, compression, upstream and upstream-*.",
         "LIST",
         "    Return the names of all caches.",
         "INFO <name>",

@@ -20,6 +20,7 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::memory;
 use crate::store::attachment::{OwnedTags, Tags};
+use crate::store::compression::Compressed;
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
 use crate::store::types::string_range;
 use shoal_protocol::resp::{Args, Output};
@@ -177,10 +178,19 @@ pub fn reply_text(out: &mut Output, entry: &Entry) -> Result<(), CmdError> {
     match entry.value() {
         ValueRef::Inline(bytes) => out.bulk(bytes),
         ValueRef::Shared(bytes) => out.bulk_shared(bytes),
+        ValueRef::Compressed(text) => reply_compressed(out, text),
         ValueRef::Int(n) => out.bulk_int(n),
         ValueRef::Object(_) => return Err(error::WRONG_TYPE),
     }
     Ok(())
+}
+
+/// The copy in `out` counts against the request's memory. Once that is used up, the other values of an MGET are not worth their time.
+#[inline(never)]
+fn reply_compressed(out: &mut Output, text: Compressed) {
+    if !out.is_cut() {
+        out.bulk(&text.plain());
+    }
 }
 
 /// GET key

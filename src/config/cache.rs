@@ -6,6 +6,7 @@
 //! Invariant: no two caches of a [`Caches`] have the same name, database or port.
 
 use super::key_patterns::KeyPatterns;
+use super::optional::{HAS_COMPRESSION, NO_COMPRESSION};
 use super::table::{Id, Kind};
 use super::upstream::{Overrides, has_password};
 use super::value::print_memory;
@@ -50,6 +51,7 @@ pub(crate) struct Cache {
     pub reads_locally: Option<bool>,
     /// Whether each write waits for the earlier ones of its pipeline.
     pub orders_all_writes: Option<bool>,
+    pub compresses: Option<bool>,
     pub sharded: Option<bool>,
     pub replicated: bool,
     /// For how long plain writes of a deleted key are dropped.
@@ -71,7 +73,7 @@ impl Cache {
     }
 
     /// All settings but those of `upstream`, with their values as they are written.
-    pub(crate) fn settings(&self) -> [(&'static str, String); 16] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 17] {
         let switch = |on: bool| if on { "yes" } else { "no" };
         let ack = |at_once: bool| if at_once { "primary" } else { "copy" };
         let reader = |is_local: bool| if is_local { "local" } else { "primary" };
@@ -93,6 +95,7 @@ impl Cache {
             ("state-server-port", self.state_server_port.to_string()),
             ("read-from", self.reads_locally.map_or(DEFAULT, reader).into()),
             ("pipeline-order", self.orders_all_writes.map_or(DEFAULT, order).into()),
+            ("compression", self.compresses.map_or(DEFAULT, switch).into()),
         ]
     }
 
@@ -152,6 +155,8 @@ impl Cache {
             ("pipeline-order", DEFAULT) => self.orders_all_writes = None,
             ("pipeline-order", "keys" | "all") => self.orders_all_writes = Some(value == "all"),
             ("pipeline-order", _) => return Err(must_be("keys or all")),
+            ("compression", DEFAULT) => self.compresses = None,
+            ("compression", _) => self.compresses = Some(switch()?),
             ("sharded", DEFAULT) => self.sharded = None,
             ("sharded", _) => self.sharded = Some(switch()?),
             ("replicated", _) => self.replicated = switch()?,
@@ -350,6 +355,11 @@ impl Config {
     /// Checks that the caches fit the other directives.
     pub(crate) fn check_caches(&self) -> Result<(), String> {
         self.check_places_of_caches()?;
+        if let Some(cache) =
+            self.named_caches().iter().find(|cache| cache.compresses == Some(true) && !HAS_COMPRESSION)
+        {
+            return Err(format!("cache '{}': {NO_COMPRESSION}", cache.name));
+        }
         self.named_caches().check_quotas(self.size(id::MAXMEMORY), "this node's")
     }
 

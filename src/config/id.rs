@@ -95,6 +95,7 @@ pub(crate) const CACHE_PORT_OFFSET: Id = Id::of("cache-port-offset");
 pub const MAXMEMORY: Id = Id::of("maxmemory");
 pub const MAXMEMORY_POLICY: Id = Id::of("maxmemory-policy");
 pub const MAXMEMORY_SAMPLES: Id = Id::of("maxmemory-samples");
+pub(crate) const COMPRESSION: Id = Id::of("compression");
 pub(crate) const ACTIVEDEFRAG: Id = Id::of("activedefrag");
 pub(crate) const ACTIVE_DEFRAG_IGNORE_BYTES: Id = Id::of("active-defrag-ignore-bytes");
 pub(crate) const ACTIVE_DEFRAG_THRESHOLD_LOWER: Id = Id::of("active-defrag-threshold-lower");

@@ -9,10 +9,12 @@ use crate::os;
 /// The reasons for a refusal.
 pub(crate) const NO_LUA: &str = "this node was built without the cargo feature 'lua'";
 pub(crate) const NO_TLS: &str = "this node was built without the cargo feature 'tls'";
+pub(super) const NO_COMPRESSION: &str = "this node was built without the cargo feature 'compression'";
 pub(super) const NO_ADMIN: &str = "this node was built without the cargo feature 'admin'";
 
 pub(crate) const HAS_LUA: bool = cfg!(feature = "lua");
 pub(crate) const HAS_TLS: bool = cfg!(feature = "tls");
+pub(super) const HAS_COMPRESSION: bool = cfg!(feature = "compression");
 const HAS_ADMIN: bool = cfg!(feature = "admin");
 
 /// Directives without effect that would protect something, and why they must keep their defaults.
@@ -31,7 +33,7 @@ const BELOW_LINK_QUEUE: &str =
 
 /// Whether [`check`] has given this `reason`, to which a list of the valid values would add nothing.
 pub(super) fn is_reason(reason: &str) -> bool {
-    [NO_TLS, NO_ADMIN, BELOW_LINK_QUEUE, os::UNSUPPORTED].contains(&reason)
+    [NO_TLS, NO_ADMIN, NO_COMPRESSION, BELOW_LINK_QUEUE, os::UNSUPPORTED].contains(&reason)
         || UNENFORCED.iter().any(|(_, known)| *known == reason)
 }
 
@@ -43,6 +45,7 @@ pub(super) fn check(directive: Id, value: &Value) -> Result<(), &'static str> {
     let reason = match directive.name() {
         name if !HAS_TLS && (name.starts_with("tls-") || directive == id::MEMCACHED_TLS_PORT) => NO_TLS,
         name if !HAS_ADMIN && name.starts_with("admin-") => NO_ADMIN,
+        "compression" if !HAS_COMPRESSION => NO_COMPRESSION,
         name if os::UNSUPPORTED_DIRECTIVES.contains(&name) => os::UNSUPPORTED,
         "cluster-link-sendbuf-limit" if matches!(value, Value::Number(bytes) if *bytes < LINK_QUEUE_BYTES as i64) => {
             BELOW_LINK_QUEUE

@@ -197,9 +197,16 @@ struct Rare {
     pending: cached::Pending,
     /// The long values that the answer to a forwarded request may have.
     read: Vec<Source>,
+    /// The compressed strings that it has read: the partition, the database and the hash of each.
+    compressed: Vec<(u8, usize, u32)>,
 }
 
 impl Rare {
+    #[cold]
+    fn note_compressed(own: &mut Option<Box<Rare>>, partition: u8, db: usize, key: &[u8]) {
+        own.get_or_insert_default().compressed.push((partition, db, hash(key)));
+    }
+
     /// Adds to `waits`, and returns the keys that are ready, if any. Drops the values that were too large for that under
     /// the locks.
     #[inline(never)]
@@ -380,8 +387,26 @@ impl<'a> Keys<'a> {
     #[inline(always)]
     fn count_memory(&mut self) {
         if self.state.counted_databases() != 0 {
+            self.count_compressed_reads();
             for (_, partition) in &mut self.held {
                 self.state.count_memory(partition);
+            }
+        }
+    }
+
+    /// A string becomes plain if it is read often. That has to wait until the command is done with it.
+    #[inline(always)]
+    pub(crate) fn count_compressed_reads(&mut self) {
+        if self.rare.as_ref().is_some_and(|rare| !rare.compressed.is_empty()) {
+            self.warm_up_compressed();
+        }
+    }
+
+    #[cold]
+    fn warm_up_compressed(&mut self) {
+        for (number, db, h) in std::mem::take(&mut self.rare().compressed) {
+            if let Some(at) = self.index_of(number) {
+                self.state.note_compressed_read(number, &mut self.held[at].1, db, h);
             }
         }
     }
@@ -447,12 +472,17 @@ impl<'a> Keys<'a> {
             return self.touch_copy(key, at, place);
         }
         let (recorder, now_ms) = (self.recorder(), self.now_ms);
-        let dbs = &mut self.held[at].1.dbs;
-        if !touch {
-            return dbs[self.db].at_mut(place);
+        let (number, partition) = &mut self.held[at];
+        let entry = if touch {
+            let entry = partition.dbs.entry_to_stamp(self.db, place)?;
+            recorder.read(entry, now_ms);
+            entry
+        } else {
+            partition.dbs[self.db].at_mut(place)?
+        };
+        if entry.is_compressed() {
+            Rare::note_compressed(&mut self.rare, *number, self.db, key);
         }
-        let entry = dbs.entry_to_stamp(self.db, place)?;
-        recorder.read(entry, now_ms);
         Some(entry)
     }
 

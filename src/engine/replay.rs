@@ -235,7 +235,11 @@ impl Replayer {
                 }
                 Effect::Move { begins } => held[0].1.apply_move(begins, &state.lazyfree),
                 Effect::Clear { db } => clear(state, &mut held[0].1, db),
-                Effect::Swap { a, b } => held[0].1.swap(a, b),
+                Effect::Swap { a, b } => {
+                    held[0].1.swap(a, b);
+                    state.compression.forget(a);
+                    state.compression.forget(b);
+                }
                 Effect::Prepare { id, decider, change } => {
                     let change = change.to_stored()?;
                     let now_ns = state.cluster.now_ns();
@@ -382,6 +386,10 @@ fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
 /// Removes all keys of database `db`.
 fn clear(state: &State, partition: &mut Partition, db: usize) {
     let table = partition.clear(db);
+    // A flush comes partition by partition, and so does a full sync, which must not cost the others their dictionary.
+    if table.savings().keys >= state.compression.savings(Some(db)).keys.max(1) {
+        state.compression.forget(db);
+    }
     match &mut partition.uncommitted {
         Some(uncommitted) => uncommitted.save_table(db, table),
         None => state.lazyfree.add(Garbage::Tables(vec![table])),

@@ -40,7 +40,7 @@ pub(crate) fn visit_returned_keys(command: &Command, args: Args, mut visit: impl
 /// About the most bytes that a request returns of such a `key`.
 pub(crate) fn estimate(command: &Command, args: Args, partition: &Partition, db: usize, key: &[u8]) -> usize {
     let Some(entry) = partition.dbs.get(db).and_then(|table| table.find(hash(key), key)) else { return 0 };
-    let ValueRef::Object(object) = entry.value() else { return entry.weight() };
+    let ValueRef::Object(object) = entry.value() else { return entry.plain_weight() };
     let elements = most_elements(command, args).filter(|most| *most < object.len());
     elements.map_or(entry.weight(), |most| entry.weight() / object.len() * most)
 }

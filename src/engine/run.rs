@@ -96,6 +96,7 @@ pub(super) fn inner<'s>(
     } else {
         command(context, row, args, keys);
     }
+    keys.count_compressed_reads();
     keys.forget_routed();
 }
 

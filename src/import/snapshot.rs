@@ -240,6 +240,7 @@ fn command(Key { entry, .. }: &Key) -> OwnedArgs {
     let text: &[u8] = match entry.value() {
         ValueRef::Inline(text) => text,
         ValueRef::Shared(text) => text,
+        ValueRef::Compressed(text) => &text.plain(),
         ValueRef::Int(number) => digits.format(number).as_bytes(),
         object @ ValueRef::Object(_) => return restore(entry.key(), &rdb::dump(object), entry.expires_at()),
     };

@@ -113,7 +113,7 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
     }
     let members = stored.members.values().cloned().collect();
     if stored.is_founded() {
-        shared_settings::adopt_stored_users(state, stored.settings);
+        shared_settings::adopt_stored(state, stored.settings);
     }
     Ok(Setup { listeners, port, join, dir, owner, members, node, incarnation: new_incarnation() })
 }

@@ -34,6 +34,8 @@ pub struct Counts {
     pub combined: u64,
     /// Transactions whose outcome it could not find out.
     pub undecided: u64,
+    /// The strings that it stores compressed.
+    pub compressed: usize,
 }
 
 impl SimulatedWorker {
@@ -78,6 +80,7 @@ impl SimulatedWorker {
         worker.state.cluster.note_running();
         for partition in 0..partitions {
             tick::expire_some(worker, partition, unix_ms());
+            while worker.state.compression.has_been_on() && worker.state.tend_compression(partition, true) {}
         }
         worker.state.settle_tracking();
         if worker.state.tracking.tick() {
@@ -97,6 +100,7 @@ impl SimulatedWorker {
             local_reads: self.0.worker.stats().local_reads.get(),
             combined: cluster.coordinated.combined.sum(),
             undecided: cluster.unknown.of(Cause::Undecided),
+            compressed: self.0.worker.state.compression.savings(None).keys,
         }
     }
 

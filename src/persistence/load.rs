@@ -382,6 +382,7 @@ impl Loader<'_> {
         for key in keys {
             self.check_going_on()?;
             let mut key = key.map_err(|error| error.to_string())?;
+            self.state.compress_loaded(key.db, &mut key.entry);
             let offset = key.offset;
             let at_offset = |why| format!("at offset {offset}: {why}");
             if key.entry.is_expired(now_ms) && !key.entry.is_locked(now_ms) && !keeps_expired {

@@ -87,9 +87,10 @@ impl Keyspace {
 
     /// [`Keyspace::new`] for a node with so many `workers`.
     pub(crate) fn for_workers(databases: usize, workers: usize) -> Keyspace {
-        let counted = |_| {
+        let counted = |number| {
             let mut partition = Partition::new(databases);
             partition.added = Some(usage::Added::default());
+            partition.compression.number = Some(number as u8);
             CachePadded::new(Lock::new(partition))
         };
         let partitions = (0..PARTITIONS).map(counted).collect();

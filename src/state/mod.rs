@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub(crate) mod certificates;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod compression;
 pub(crate) mod cursors;
 pub(crate) mod declared;
 pub(crate) mod defrag;
@@ -76,6 +77,8 @@ pub struct State {
     pub lazyfree: keyspace::lazyfree::Lazyfree,
     /// Defragmentation.
     pub(crate) defrag: defrag::Defrag,
+    /// Which databases compress their strings, and their dictionaries.
+    pub(crate) compression: compression::Compression,
     /// Whether housekeeping removes expired keys (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: AtomicBool,
     /// Whether RESTORE accepts a value whatever its checksum (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
@@ -187,7 +190,7 @@ impl State {
         let configured = config.upstreams().unwrap_or_default();
         let warm = warm::Warm::new(&configured);
         upstreams.configure(configured);
-        State {
+        let state = State {
             acl,
             caches,
             upstreams,
@@ -198,6 +201,7 @@ impl State {
             eviction: keyspace::evict::Eviction::new(workers),
             lazyfree: keyspace::lazyfree::Lazyfree::default(),
             defrag: defrag::Defrag::default(),
+            compression: compression::Compression::new(workers),
             active_expire: AtomicBool::new(true),
             skip_checksums: AtomicBool::new(false),
             housekeeping_paused_by: AtomicU64::new(0),
@@ -243,7 +247,9 @@ impl State {
             stopping: EventCount::default(),
             leaving: EventCount::default(),
             config,
-        }
+        };
+        state.configure_compression();
+        state
     }
 
     /// Makes this node, which is called `me`, serve nothing until it is in a cluster and knows its settings.
@@ -362,6 +368,9 @@ impl State {
             let before = self.caches.named();
             self.caches.configure(&self.config);
             caches::members(before & !self.caches.named()).for_each(|db| self.stats.reset_cache(db));
+        }
+        if change.touches(id::COMPRESSION) || change.touches(id::CACHE) {
+            self.configure_compression();
         }
         if let Some(upstreams) = upstreams {
             self.configure_upstreams(upstreams);

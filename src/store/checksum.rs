@@ -77,6 +77,12 @@ impl Checksum {
         match value {
             ValueRef::Inline(text) => self.add_text(text),
             ValueRef::Shared(text) => self.add_text(text),
+            ValueRef::Compressed(text) => {
+                // In one go, as each step would decompress all of it.
+                let plain = text.plain();
+                while !self.add_text(&plain) {}
+                true
+            }
             ValueRef::Int(number) => self.add_text(itoa::Buffer::new().format(number).as_bytes()),
             ValueRef::Object(object) => self.add_object(object),
         }

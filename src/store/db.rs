@@ -10,6 +10,7 @@
 //! wheel has a record for each of them; while the wheel is being rebuilt, the record may be in the old wheel.
 
 mod attached;
+mod compression;
 mod defrag;
 mod dumping;
 mod ghosts;
@@ -19,6 +20,7 @@ mod sample;
 mod saving;
 mod search;
 
+pub(crate) use compression::{Compressor, Savings};
 pub(crate) use defrag::Visit;
 pub(crate) use dumping::Dumping;
 pub(crate) use index::Query;
@@ -312,7 +314,7 @@ impl Db {
         };
         self.before_change(h, key);
         self.versioned |= extras.cas != 0;
-        self.lend_key(h, key);
+        self.lend_to_overwrite(h, key);
         let (before, previous) =
             match self.table.locate_near(h, key, seen).and_then(|place| self.table.at_mut(place)) {
                 Some(entry) => {

@@ -49,7 +49,7 @@ impl Digest {
     fn mix_value(&mut self, entry: &Entry) {
         let value = entry.value();
         let kind: u32 = match value {
-            ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) => 0,
+            ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) | ValueRef::Compressed(_) => 0,
             ValueRef::Object(Object::List(_)) => 1,
             ValueRef::Object(Object::Set(_)) => 2,
             ValueRef::Object(Object::ZSet(_)) => 3,
@@ -62,6 +62,7 @@ impl Digest {
             ValueRef::Inline(text) => self.mix(text),
             ValueRef::Int(number) => self.mix_element(Element::Int(number)),
             ValueRef::Shared(text) => self.mix(text),
+            ValueRef::Compressed(text) => self.mix(&text.plain()),
             ValueRef::Object(Object::List(list)) => list.iter().for_each(|element| self.mix_element(element)),
             ValueRef::Object(Object::Set(set)) => {
                 for member in set.iter() {

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! 0      tag, flags, clock (3 bytes), key length (1), inline value length (2)
-//! 8      [expiry: i64 ms] [CAS: u64] [word: an integer or a shared string]
-//! then   [long key length: u32] [client flags: u32] key, inline value: a string, or padding and an object
+//! 8      [expiry: i64 ms] [CAS: u64] [word: an integer, a shared string, or a dictionary]
+//! then   [long key length: u32] [client flags: u32] key, inline value: a string that may be compressed, or padding and an object
 //! then   [length: u32, tags and lock: see `attachment.rs`]
 //! ```
 //!
@@ -13,9 +13,11 @@
 //! Invariant: `tag` and `flags` say exactly which fields are present, so `size()` determines the allocation.
 
 mod attached;
+mod compressed;
 mod defrag;
 
 use super::attachment::Attachment;
+use super::compression::{Compressed, Dictionary, Frame};
 use super::prefetch::prefetch;
 use super::table::Keyed;
 use super::value::Object;
@@ -31,6 +33,9 @@ pub const INLINE_MAX: usize = 4096;
 /// Strings up to this length have the encoding `embstr`, as in Redis.
 pub(crate) const EMBSTR_MAX: usize = 44;
 
+/// The size of the allocation of a shared string or a long frame, without its bytes.
+const SHARED_BYTES: usize = 40;
+
 const HEADER: usize = 8;
 const EXPIRY: u8 = 1;
 const CAS: u8 = 2;
@@ -39,7 +44,8 @@ const CAS: u8 = 2;
 const LONG_KEY: u8 = 4;
 const ATTACHED: u8 = 1;
 const CLIENT_FLAGS: u8 = 8;
-/// Flag of strings that were modified in place. Redis reports their encoding as `raw`, whatever their length.
+/// Flag of strings that were modified in place. Redis reports their encoding as `raw`, whatever their length. A long one with
+/// this flag is not compressed, as each further edit would cost as much as all its bytes.
 const RAW: u8 = 16;
 /// The bits of [`Mark`].
 const MARKS: u8 = 32 | 64 | 128;
@@ -90,6 +96,10 @@ enum Tag {
     Object,
     Int,
     Shared,
+    /// The word is the dictionary, and the bytes are inline.
+    Compressed,
+    /// The word is a [`Frame`].
+    LongCompressed,
 }
 
 #[repr(C)]
@@ -113,6 +123,8 @@ pub enum Payload<'a> {
     Int(i64),
     /// A long string.
     Shared(Arc<Long>),
+    /// A compressed string.
+    Compressed(Arc<Frame>),
     /// A value of any other type.
     Object(Object),
 }
@@ -166,6 +178,8 @@ pub enum ValueRef<'a> {
     Int(i64),
     /// A long string.
     Shared(&'a Arc<Long>),
+    /// A compressed string.
+    Compressed(Compressed<'a>),
     /// A value of any other type.
     Object(&'a Object),
 }
@@ -182,6 +196,7 @@ unsafe impl Sync for Entry {}
 const _: () = {
     const fn send_and_sync<T: Send + Sync>() {}
     send_and_sync::<Object>();
+    send_and_sync::<Frame>();
 };
 
 impl Keyed for Entry {
@@ -226,7 +241,7 @@ impl Header {
 
     #[inline]
     fn words_end(self) -> usize {
-        self.word_at() + 8 * usize::from(matches!(self.tag, Tag::Int | Tag::Shared))
+        self.word_at() + 8 * usize::from(!matches!(self.tag, Tag::Inline | Tag::Object))
     }
 
     #[inline]
@@ -319,6 +334,10 @@ impl Entry {
             }
             Payload::Int(_) => (Tag::Int, 0),
             Payload::Shared(_) => (Tag::Shared, 0),
+            Payload::Compressed(frame) if frame.size() <= INLINE_MAX => {
+                (Tag::Compressed, frame.size() as u16)
+            }
+            Payload::Compressed(_) => (Tag::LongCompressed, 0),
             Payload::Object(_) => (Tag::Object, 0),
         };
         // The key length is stored in 32 bits.
@@ -369,6 +388,7 @@ impl Entry {
                 }
                 Payload::Int(n) => self.at_mut::<i64>(header.word_at()).write(n),
                 Payload::Shared(bytes) => self.at_mut::<Arc<Long>>(header.word_at()).write(bytes),
+                Payload::Compressed(frame) => self.fill_compressed(header, key_len, frame),
                 Payload::Object(object) => self.at_mut::<Object>(header.object_at(key_len)).write(object),
             }
         }
@@ -387,6 +407,7 @@ impl Entry {
                 }
                 Tag::Int => ValueRef::Int(self.at::<i64>(header.word_at()).read()),
                 Tag::Shared => ValueRef::Shared(&*self.at::<Arc<Long>>(header.word_at())),
+                Tag::Compressed | Tag::LongCompressed => ValueRef::Compressed(self.compressed()),
                 Tag::Object => ValueRef::Object(&*self.at::<Object>(header.object_at(self.key().len()))),
             }
         }
@@ -401,20 +422,23 @@ impl Entry {
     }
 
     /// The bytes of a long string, mutable, with capacity for `more`. Copies them first if a reply still
-    /// refers to them.
+    /// refers to them. A compressed string becomes plain.
     pub fn shared_mut(&mut self, more: usize) -> Option<&mut Vec<u8>> {
+        self.decompress();
         let header = *self.header();
         if header.tag != Tag::Shared {
             return None;
         }
+        self.header_mut().flags |= RAW;
         // SAFETY: the tag says that an `Arc` lies there.
         let bytes = Arc::make_mut(unsafe { &mut *self.at_mut::<Arc<Long>>(header.word_at()) }).to_mut();
         make_room(bytes, more);
         Some(bytes)
     }
 
-    /// The bytes of an inline string, mutable but of fixed length.
+    /// The bytes of an inline string, mutable but of fixed length. A compressed string becomes plain.
     pub fn inline_mut(&mut self) -> Option<&mut [u8]> {
+        self.decompress();
         let header = *self.header();
         let key_len = self.key().len();
         // SAFETY: the tag says that the value follows the key, `value_len` bytes long.
@@ -527,7 +551,11 @@ impl Entry {
 
     /// This entry with other metadata. `object` is its value if that was displaced.
     fn rebuilt(&self, object: Option<Object>, extras: Extras, attachment: Attachment) -> Entry {
-        let payload = object.map_or_else(|| self.copy_of_value(), Payload::Object);
+        self.in_form(object.map_or_else(|| self.copy_of_value(), Payload::Object), extras, attachment)
+    }
+
+    /// The same with a `payload` that stands for its value.
+    fn in_form(&self, payload: Payload<'_>, extras: Extras, attachment: Attachment) -> Entry {
         let mut new = Entry::with_attachment(self.key(), payload, extras, attachment);
         new.set_clock(self.clock());
         new.header_mut().flags |= self.header().flags & (RAW | MARKS);
@@ -540,6 +568,7 @@ impl Entry {
             ValueRef::Inline(bytes) => Payload::Inline(bytes),
             ValueRef::Int(n) => Payload::Int(n),
             ValueRef::Shared(bytes) => Payload::Shared(Arc::clone(bytes)),
+            ValueRef::Compressed(_) => Payload::Compressed(self.frame()),
             ValueRef::Object(object) => Payload::Object(object.clone()),
         }
     }
@@ -604,14 +633,19 @@ impl Entry {
 
     /// Marks a string as modified in place, which makes its encoding `raw`.
     pub fn set_raw(&mut self) {
-        self.header_mut().flags |= RAW;
+        // A long string is `raw` anyway, and gets the flag only at its first edit.
+        if !self.is_long_string() {
+            self.header_mut().flags |= RAW;
+        }
     }
 
     /// The type name, as in Redis.
     pub fn type_name(&self) -> &'static str {
         match self.value() {
             ValueRef::Object(object) => object.type_name(),
-            ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) => "string",
+            ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) | ValueRef::Compressed(_) => {
+                "string"
+            }
         }
     }
 
@@ -622,7 +656,7 @@ impl Entry {
             ValueRef::Inline(bytes) if bytes.len() <= EMBSTR_MAX && self.header().flags & RAW == 0 => {
                 "embstr"
             }
-            ValueRef::Inline(_) | ValueRef::Shared(_) => "raw",
+            ValueRef::Inline(_) | ValueRef::Shared(_) | ValueRef::Compressed(_) => "raw",
             ValueRef::Object(object) => object.encoding(),
         }
     }
@@ -645,7 +679,7 @@ impl Entry {
         match self.value() {
             ValueRef::Inline(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
             ValueRef::Shared(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
-            ValueRef::Int(_) | ValueRef::Object(_) => {}
+            ValueRef::Int(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => {}
         }
     }
 
@@ -710,9 +744,12 @@ impl Entry {
     pub fn memory_bytes(&self) -> usize {
         self.size()
             + match self.value() {
-                ValueRef::Shared(bytes) => bytes.capacity() + 40,
+                ValueRef::Shared(bytes) => bytes.capacity() + SHARED_BYTES,
+                ValueRef::Compressed(text) if text.bytes.len() > INLINE_MAX => {
+                    text.bytes.len() + SHARED_BYTES
+                }
                 ValueRef::Object(object) => object.memory_bytes() - size_of::<Object>(),
-                ValueRef::Inline(_) | ValueRef::Int(_) => 0,
+                ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Compressed(_) => 0,
             }
     }
 
@@ -722,9 +759,12 @@ impl Entry {
         let taken = crate::memory::taken;
         taken(self.size())
             + match self.value() {
-                ValueRef::Shared(bytes) => taken(bytes.capacity()) + taken(40),
+                ValueRef::Shared(bytes) => taken(bytes.capacity()) + taken(SHARED_BYTES),
+                ValueRef::Compressed(text) if text.bytes.len() > INLINE_MAX => {
+                    taken(text.bytes.len()) + taken(SHARED_BYTES)
+                }
                 ValueRef::Object(object) => object.weight(),
-                ValueRef::Inline(_) | ValueRef::Int(_) => 0,
+                ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Compressed(_) => 0,
             }
     }
 
@@ -764,6 +804,8 @@ impl Entry {
             match header.tag {
                 Tag::Inline | Tag::Int => {}
                 Tag::Shared => ptr::drop_in_place(self.at_mut::<Arc<Long>>(header.word_at())),
+                Tag::Compressed => ptr::drop_in_place(self.at_mut::<Arc<Dictionary>>(header.word_at())),
+                Tag::LongCompressed => ptr::drop_in_place(self.at_mut::<Arc<Frame>>(header.word_at())),
                 Tag::Object => ptr::drop_in_place(self.at_mut::<Object>(header.object_at(self.key().len()))),
             }
         }

@@ -3,6 +3,7 @@
 pub(crate) mod attachment;
 pub(crate) mod budget;
 pub(crate) mod checksum;
+pub(crate) mod compression;
 pub mod db;
 pub(crate) mod defrag;
 pub mod digest;

@@ -140,9 +140,9 @@ impl Part {
     pub(crate) fn outlines(&self, entry: &Entry) -> bool {
         match self.extent {
             Extent::NoEnd | Extent::Front | Extent::Back | Extent::Whole => false,
-            Extent::Presence => entry.weight() > TINY_BYTES,
+            Extent::Presence => entry.plain_weight() > TINY_BYTES,
             Extent::Named => entry.weight() > TINY_BYTES && matches!(entry.value(), ValueRef::Object(_)),
-            Extent::Undecided | Extent::Selected(_) => entry.weight() > SMALL_BYTES,
+            Extent::Undecided | Extent::Selected(_) => entry.plain_weight() > SMALL_BYTES,
         }
     }
 }
@@ -155,7 +155,7 @@ impl Outline {
         select: impl FnOnce(&[Vec<u8>], &Object) -> Option<Selection>,
     ) -> Outline {
         let ValueRef::Object(object) = entry.value() else {
-            return Outline { len: 0, bytes: entry.weight(), contents: Contents::Nothing };
+            return Outline { len: 0, bytes: entry.plain_weight(), contents: Contents::Nothing };
         };
         // If most of a value is selected, the command has to ask for all of it, which is encoded while other requests go on.
         let is_worth_it =

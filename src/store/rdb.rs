@@ -228,6 +228,7 @@ pub fn append_value(value: ValueRef<'_>, compress: bool, out: &mut Vec<u8>) {
         ValueRef::Inline(text) => write_string(text, writer),
         ValueRef::Int(number) => write_string(itoa::Buffer::new().format(number).as_bytes(), writer),
         ValueRef::Shared(text) => write_string(text, writer),
+        ValueRef::Compressed(text) => write_string(&text.plain(), writer),
         ValueRef::Object(Object::List(list)) => write_list(list, writer),
         ValueRef::Object(Object::Hash(hash)) => write_hash(hash, writer),
         ValueRef::Object(Object::Set(set)) => write_set(set, writer),

@@ -74,7 +74,7 @@ impl Object {
         let whole = |listpack: &Listpack| (listpack.start(), lines);
         let block = match self {
             Object::List(list) => list.as_listpack().map(whole),
-            Object::Hash(hash) => hash.as_listpack().map(whole),
+            Object::Hash(hash) => hash.packed().map(whole),
             Object::Set(set) => match set.as_intset().map(IntSet::as_bytes) {
                 Some(ints) => Some((ints.as_ptr(), lines.min(ints.len() / 64 + 2))),
                 None => set.as_listpack().map(whole),

@@ -24,6 +24,9 @@ const LOOKS: usize = 256;
 /// How long a tick may evict keys while no requests do so, for example after `maxmemory` was lowered.
 const EVICTION_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// How long a tick may compress old strings, or make them plain.
+const SWEEP_TIMEOUT: Duration = Duration::from_millis(25);
+
 /// How long housekeeping works on partitions before it lets others run, unless a single step takes longer.
 const TURN_TIMEOUT: Duration = Duration::from_micros(500);
 
@@ -60,6 +63,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
                 follow_memory_limit(state);
+                state.forget_unused_dictionaries();
             }
             if ticks.is_multiple_of(CALM_TICKS) && state.cluster.is_on() {
                 let version = state.cluster.version();
@@ -76,6 +80,9 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let busy = state.scripts.is_busy();
         let paused = paused || busy || resting || state.snapshots.keep_keys();
         count_memory(&worker, workers).await;
+        if state.compression.has_been_on() && !resting {
+            compress(&worker, workers).await;
+        }
         for scope in Scope::all(state).filter(|_| worker.index == 0 && !paused) {
             make_room(&worker, scope).await;
         }
@@ -112,6 +119,22 @@ async fn count_memory(worker: &Worker, workers: usize) {
         if began.elapsed() >= TURN_TIMEOUT {
             tokio::task::yield_now().await;
             began = Instant::now();
+        }
+    }
+}
+
+/// Tends the compression in the partitions of `worker`, letting others run in between.
+async fn compress(worker: &Worker, workers: usize) {
+    let (mut worked, mut began) = (Duration::ZERO, Instant::now());
+    for number in (worker.index..PARTITIONS).step_by(workers) {
+        let mut has_more = true;
+        while has_more {
+            has_more = worker.state.tend_compression(number as u8, worked < SWEEP_TIMEOUT);
+            if began.elapsed() >= TURN_TIMEOUT {
+                worked += began.elapsed();
+                tokio::task::yield_now().await;
+                began = Instant::now();
+            }
         }
     }
 }

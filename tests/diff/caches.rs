@@ -42,6 +42,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("ack", &["default", "copy", "primary"]),
     ("read-from", &["default", "local", "primary"]),
     ("pipeline-order", &["default", "keys", "all"]),
+    ("compression", &["default", "yes", "yes", "no"]),
     ("sharded", &["yes", "yes", "yes", "no"]),
     ("replicated", &["yes", "yes", "yes", "yes", "yes", "no"]),
 ];

@@ -87,7 +87,7 @@ pub fn three_nodes(binary: &Path) -> io::Result<Vec<Server>> {
         let (port, seed) = (free_port()?.to_string(), nodes.first().map(|n| n.resp_addr().to_string()));
         let mut args = vec!["--workers", "2", "--cluster-port", &port, "--sharded", SHARDED];
         // No node fails here, however busy the machine is.
-        args.extend(["--cluster-lease-time", "5000"]);
+        args.extend(["--cluster-lease-time", "5000", "--compression", "yes"]);
         args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
         nodes.push(Server::shoal(binary, &args)?);
     }

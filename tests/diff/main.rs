@@ -148,8 +148,10 @@ fn compare_metadata(against: &[Reference], parts: &[(usize, &str)]) {
     assert!(differences.is_empty(), "{} differences\n{}", differences.len(), differences.join("\n"));
 }
 
+/// It compresses, which must not show. The single node of `cluster.rs` does not, and is compared with three that do.
 fn shoal() -> Server {
-    Server::shoal(Path::new(env!("CARGO_BIN_EXE_shoal")), &["--workers", "2"]).expect("shoal starts")
+    let args = ["--workers", "2", "--compression", "yes"];
+    Server::shoal(Path::new(env!("CARGO_BIN_EXE_shoal")), &args).expect("shoal starts")
 }
 
 /// Random replies must not be reported as differences.

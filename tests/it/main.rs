@@ -14,6 +14,7 @@ mod cluster;
 mod cluster_admin;
 mod commands;
 mod compose;
+mod compression;
 mod configure;
 mod connections;
 mod containers;

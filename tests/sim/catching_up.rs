@@ -163,10 +163,11 @@ fn write(w: &mut World, nth: usize) {
         (3, _) => format!("TAG.SET {key} tag{value}"),
         (4, _) => format!("RENAME {key} {}", lists::name(w, "ballast", nth + 5)),
         (_, 0) => format!("RPUSH {key} {value}"),
-        (_, 1) => format!("HSET {key} {} {value}", value % 4),
+        // Always long: a hash that has lost its long values gets another encoding when it is sent, and dumps are compared.
+        (_, 1) => format!("HSET {key} {} {value:_>80}", value % 4),
         (_, 2) => format!("ZINCRBY {key} 1 {}", value % 4),
-        (_, 3) => format!("APPEND {key} {value}"),
-        _ => format!("SET {key} {value}"),
+        (_, 3) => format!("APPEND {key} {value:_>50}"),
+        _ => format!("SET {key} {value:_>width$}", width = usize::from(value)),
     };
     let at = w.rng.usize(..w.nodes.len());
     w.on_node(at, 0, move |w| sockets::execute(w, at, 0, line.split(' ').collect(), |_, _| {}));

@@ -241,6 +241,7 @@ pub fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<
     let value = |value: ValueRef| match value {
         ValueRef::Inline(text) => text.to_vec(),
         ValueRef::Shared(text) => text.to_vec(),
+        ValueRef::Compressed(text) => text.plain(),
         ValueRef::Int(n) => n.to_string().into_bytes(),
         object @ ValueRef::Object(_) => {
             let mut bytes = Vec::new();

@@ -57,6 +57,11 @@ enum Contents {
     List(Vec<u64>),
 }
 
+/// The value of a [`Call::Set`]. All but the first few are long enough to be compressed.
+fn text_of(n: u64) -> String {
+    if n < 10 { n.to_string() } else { format!("{n:_>100}") }
+}
+
 impl Call {
     pub fn random(kind: Kind, number: u64, rng: &mut fastrand::Rng) -> Call {
         match (kind, rng.u32(..100)) {
@@ -91,7 +96,7 @@ impl Call {
         match self {
             Call::Nothing | Call::Flush => unreachable!("{self:?} is no command on a key"),
             Call::Watched { kind, .. } => Call::write(*kind).request(key),
-            Call::Set(n) => format!("SET {key} {n}"),
+            Call::Set(n) => format!("SET {key} {}", text_of(*n)),
             Call::Get => format!("GET {key}"),
             Call::Del => format!("DEL {key}"),
             Call::Append(n) => format!("APPEND {key} ,{n}"),
@@ -116,7 +121,7 @@ impl Call {
                 Call::write(*kind).apply(contents)
             }
             Call::Watched { .. } => (contents.clone(), "*-1\r\n".into()),
-            Call::Set(n) => (Contents::Text(n.to_string()), "+OK\r\n".into()),
+            Call::Set(n) => (Contents::Text(text_of(*n)), "+OK\r\n".into()),
             Call::Get if *contents == Contents::None => (Contents::None, "$-1\r\n".into()),
             Call::Get => (contents.clone(), bulk(text)),
             Call::Del => (Contents::None, format!(":{}\r\n", u8::from(*contents != Contents::None))),

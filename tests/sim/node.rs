@@ -3,13 +3,12 @@
 
 use crate::clocks::WallClock;
 use crate::consensus::{self, Entry, Raft, Role};
-use crate::full::Memory;
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
 use crate::process::{self, Process};
 use crate::sessions::Workload;
 use crate::streams::{self, Streams};
-use crate::world::{MS, World};
+use crate::world::{self, MS, World};
 use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::cluster::lease::LEASE_MS;
 use shoal::cluster::link::{Identity, VERSIONS};
@@ -23,7 +22,7 @@ use shoal::replication::reconciler::{self, Action, Pace, Position, Question, Rea
 use shoal::state::State;
 use shoal::state::cluster::Cluster;
 use shoal_testkit::TempDir;
-use shoal_testkit::operator::{Cache, Persistence};
+use shoal_testkit::operator::Cache;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -89,11 +88,8 @@ fn member(node: &Node) -> Member {
     }
 }
 
-fn new_state(
-    operated: Option<(Persistence, &TempDir)>,
-    memory: Option<Memory>,
-    workload: Option<Workload>,
-) -> Arc<State> {
+fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
+    let (operated, memory, workload) = (setting.persistence.zip(dir), setting.memory, setting.workload);
     let databases = if workload == Some(Workload::Pipelines) { "2" } else { "1" };
     let mut directives = vec![("appendfsync", "always"), ("databases", databases)];
     if workload == Some(Workload::Messages) {
@@ -103,6 +99,10 @@ fn new_state(
         directives = vec![("dir", dir.to_str().expect("a plain path")), ("workers", "1")];
         directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
         directives.extend(persistence.directives());
+    }
+    // Hot strings would blur how full a cache is.
+    if setting.compresses && memory.is_none() {
+        directives.push(("compression", "yes"));
     }
     let mut config = Config::default();
     for (name, value) in directives {
@@ -154,7 +154,7 @@ fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64)
         |old| old.dir.clone(),
     );
     crate::kernel::set_time(w.now, w.skew(consensus::place(id)));
-    let state = new_state(persistence.zip(dir.as_deref()), w.setting.memory, w.setting.workload);
+    let state = new_state(&w.setting, dir.as_deref());
     crate::pipelines::add_users(&state);
     state.cluster.identify(identity(id, incarnation));
     if w.setting.reads_locally {

@@ -94,6 +94,9 @@ fn note_counts(w: &mut World, at: usize) {
     if counts.combined > before.combined {
         w.ways.insert(Way::Combined);
     }
+    if counts.compressed > before.compressed {
+        w.ways.insert(Way::Compressed);
+    }
     if counts.undecided > before.undecided {
         checks::after_undecided(w, at);
     }

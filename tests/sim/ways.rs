@@ -32,6 +32,8 @@ pub enum Way {
     Combined,
     /// A forwarded script has needed a key of another partition.
     ScriptStrayed,
+    /// A string was stored compressed.
+    Compressed,
 }
 
 impl Way {
@@ -56,7 +58,7 @@ impl Way {
             ],
             Workload::Pipelines => &[Retried, Combined, ScriptStrayed, ReadLocally],
             Workload::Lists | Workload::Messages => &[Retried, Combined],
-            Workload::Flushes => &[Retried],
+            Workload::Flushes => &[Retried, Compressed],
         }
     }
 

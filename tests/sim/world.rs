@@ -81,6 +81,8 @@ pub struct Setting {
     pub memory: Option<Memory>,
     /// Whether replicas answer reads: see `local_reads.rs`.
     pub reads_locally: bool,
+    /// Whether the nodes compress strings.
+    pub compresses: bool,
     /// A bug planted on purpose.
     pub planted: Option<Fault>,
 }
@@ -113,6 +115,7 @@ impl Setting {
             persistence: None,
             memory: None,
             reads_locally: seed % 5 < 3,
+            compresses: seed % 11 < 4,
             planted: None,
         }
     }

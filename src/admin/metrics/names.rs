@@ -139,6 +139,8 @@ pub(super) const OF_NODE: &[(&str, Metric)] = &[
     ("mem_clients_normal", ("redis_mem_clients_normal", "Memory of connections, in bytes.")),
     ("active_defrag_running", ("redis_active_defrag_running", "Whether memory is being defragmented.")),
     ("active_defrag_hits", ("redis_defrag_hits", "Allocations that defragmentation moved.")),
+    ("compressed_keys", ("shoal_compressed_keys", "Strings that are stored compressed, with copies.")),
+    ("compression_saved_bytes", ("shoal_compression_saved_bytes", "The memory that this saves.")),
     ("lazyfree_pending_objects", ("redis_lazyfree_pending_objects", "Values waiting to be freed.")),
     ("number_of_cached_scripts", ("redis_number_of_cached_scripts", "Scripts in the cache.")),
     ("total_connections_received", ("redis_connections_received_total", "Connections accepted.")),
@@ -219,6 +221,8 @@ pub(super) const OF_CACHE: &[(&str, Metric)] = &[
     ("expiries", ("shoal_cache_expired_keys_total", "Keys that expired.")),
     ("dropped_writes", ("shoal_cache_dropped_writes_total", "Writes that a tombstone stopped.")),
     ("refused_writes", ("shoal_cache_refused_writes_total", "Writes of this node's clients that were refused.")),
+    ("compressed_keys", ("shoal_cache_compressed_keys", "Those of its keys that are stored compressed.")),
+    ("compression_saved_bytes", ("shoal_cache_compression_saved_bytes", "The memory that this saves, with copies.")),
     ("evicts", ("shoal_cache_evicts", "Whether it evicts keys when it is full.")),
 ];
 

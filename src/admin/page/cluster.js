@@ -1,6 +1,6 @@
 // The nodes, the gateways, the map of partitions, and the regions.
 import { $, button, bytes, coloured, count, el, fold, gauge, plural, show, span, table } from "./dom.js";
-import { toneOf } from "./stats.js";
+import { toneOf, withSavings } from "./stats.js";
 
 const SLOTS_PER_PARTITION = 64;
 const TONES = { up: "good", witness: "good", draining: "warn", drained: "warn", unreached: "bad", down: "bad" };
@@ -66,7 +66,11 @@ function describe(node) {
 }
 
 const version = ({ info }) => el("span", info.shoal_version, el("small", `up for ${span(1000 * info.uptime_in_seconds)}`));
-const memory = (figures) => gauge(`${bytes(figures.info.used_memory)} of ${bytes(figures.limit)}`, figures.share, toneOf(figures));
+
+function memory(figures) {
+  const { used_memory: used, compression_saved_bytes: saved } = figures.info;
+  return withSavings(gauge(`${bytes(used)} of ${bytes(figures.limit)}`, figures.share, toneOf(figures)), saved);
+}
 
 function disk({ free_bytes: free, appendfsync, save, saved, has_save_failed: hasFailed, failure }) {
   const snapshots = saved ? `saved ${span(Math.max(0, Date.now() - 1000 * saved))} ago` : save && "not saved yet";

@@ -54,11 +54,13 @@ function digestCaches(nodes) {
     const perNode = nodes.map((node) => node.info[field]).filter(Boolean);
     const rate = (figure) => sum(nodes, (node) => node.rate((info) => info[field]?.[figure]));
     const [name, quota, memory] = [field.slice("cache_".length), perNode[0].maxmemory, Math.max(...perNode.map((figures) => figures.memory))];
+    const saved = perNode.find((figures) => figures.memory === memory).compression_saved_bytes;
     return {
       name,
       db: perNode[0].db,
       quota,
       memory,
+      saved,
       share: quota ? memory / quota : 0,
       evicts: perNode.every((figures) => figures.evicts !== 0),
       refused: rate("refused_writes"),
@@ -80,6 +82,9 @@ export function worstFirst(caches, refusals) {
 /** The tone of a node's or a cache's memory. */
 export const toneOf = ({ share, evicts }) => (share <= NEARLY_FULL ? "" : evicts ? "warn" : "bad");
 
+/** A `figure` of memory, with the bytes that compression has `saved` there, if any. */
+export const withSavings = (figure, saved) => (saved > 0 ? el("div", figure, el("small", `compression saves ${bytes(saved)}`)) : figure);
+
 export function showCaches(caches, flushable) {
   if (caches.length === 0) return fold("caches", "named caches");
   const usage = (cache) => {
@@ -91,7 +96,7 @@ export function showCaches(caches, flushable) {
   };
   const columns = [
     ["Cache", describe],
-    ["Memory on the fullest node", usage, "broad"],
+    ["Memory on the fullest node", (cache) => withSavings(usage(cache), cache.saved), "broad"],
     ["Keys", (cache) => count(cache.keys), "number"],
     ["Reads/s", (cache) => count(cache.reads), "number"],
     ["Hit ratio", (cache) => percent(cache.hitRatio), "number"],

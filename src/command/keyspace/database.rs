@@ -220,6 +220,10 @@ fn swapdb(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         cx.state.tracking.replaced();
     }
+    if first != second {
+        cx.state.compression.forget(first);
+        cx.state.compression.forget(second);
+    }
     cx.keys.dirty += 1;
     cx.out.ok();
     Ok(())

@@ -141,6 +141,7 @@ pub(super) fn read(
     match entry.value() {
         ValueRef::Inline(data) => send(found(Value::Bytes(data))),
         ValueRef::Shared(data) => send(found(Value::Shared(data))),
+        ValueRef::Compressed(text) => send(Found { client_flags, cas, value: Value::Bytes(&text.plain()) }),
         ValueRef::Int(n) => send(found(Value::Bytes(itoa::Buffer::new().format(n).as_bytes()))),
         ValueRef::Object(_) => return Err(Fault::WrongType),
     }
@@ -427,12 +428,11 @@ pub(super) fn note_uncounted(stats: &WorkerStats, why: Uncounted, decr: bool) {
 fn number(entry: &Entry) -> Option<u64> {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
     let ends = |byte: &u8| *byte == 0 || is_blank(byte);
-    let bytes = match entry.value() {
-        ValueRef::Int(n) => return u64::try_from(n).ok(),
-        ValueRef::Inline(bytes) => bytes,
-        ValueRef::Shared(bytes) => bytes,
-        ValueRef::Object(_) => return None,
-    };
+    if let ValueRef::Int(n) = entry.value() {
+        return u64::try_from(n).ok();
+    }
+    let mut text = text(entry).ok()?;
+    let bytes = text.bytes();
     let start = bytes.iter().position(|byte| !is_blank(byte))?;
     let word = bytes[start..].split(ends).next()?;
     std::str::from_utf8(word).ok()?.parse().ok()

@@ -323,6 +323,9 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "active_defrag_running", cx.state.defrag.figures.lock().effort);
     line(text, "lazyfree_pending_objects", lazyfree.pending());
     line(text, "lazyfreed_objects", lazyfree.freed());
+    let savings = cx.state.compression.savings(None);
+    line(text, "compressed_keys", savings.keys);
+    line(text, "compression_saved_bytes", savings.bytes);
 }
 
 fn persistence(cx: &mut Cx, text: &mut Vec<u8>) {

@@ -13,7 +13,7 @@ use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::command::script::{self, function};
 use crate::config::table::Id;
 use crate::config::upstream::{self, without_secrets};
-use crate::config::{self, Caller};
+use crate::config::{self, Caller, Config};
 use crate::engine::clock::Clock;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
@@ -198,8 +198,18 @@ fn users_in(settings: &Agreed) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
     })
 }
 
-/// Applies the users that a starting member has `stored`. Its files may have passwords that commands have replaced long ago.
-pub(crate) fn adopt_stored_users(state: &State, stored: Agreed) {
+/// Applies those of the settings that a starting member has `stored` which cannot wait for its cluster. Its own configuration may have
+/// passwords that commands have replaced long ago, and its data may fit only compressed.
+pub(crate) fn adopt_stored(state: &State, stored: Agreed) {
+    let mut former = Config::default();
+    for name in [config::id::COMPRESSION, config::id::CACHE].map(Id::name) {
+        if let Some(Some(value)) = stored.get(&Setting::Directive(name.into()))
+            && let Err(why) = former.set(name, &String::from_utf8_lossy(value))
+        {
+            tracing::debug!("the stored {name} does not apply while loading: {why}");
+        }
+    }
+    state.compress_in(former.compressing() | state.config.compressing());
     users_in(&stored).for_each(|(name, rules)| acl::adopt(state, name, rules));
     *state.cluster.users.stored.lock() = Some(stored);
 }
@@ -266,6 +276,8 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
             (Setting::User(_) | Setting::Directive(_) | Setting::Library(_), _) => {}
         }
     }
+    // This ends what `adopt_stored` has assumed.
+    state.configure_compression();
     let libraries = settings.besides_search().filter_map(|(setting, code)| match setting {
         Setting::Library(name) => Some((&**name, code.as_deref()?)),
         _ => None,

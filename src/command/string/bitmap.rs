@@ -210,6 +210,7 @@ fn bitop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         .iter()
         .map(|key| keys.peek(key).map_or(Ok(Text::Bytes(b"")), text))
         .collect::<Result<_, _>>()?;
+    let _plain = keys.grants().for_work(texts.iter().map(Text::working_bytes).sum())?;
     let texts: Vec<&[u8]> = texts.iter_mut().map(|text| text.bytes()).collect();
     let _memory = keys.grants().for_value(texts.iter().map(|text| text.len()).max().unwrap_or(0))?;
     let result = bits::combine(operation, &texts);

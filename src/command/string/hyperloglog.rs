@@ -14,6 +14,7 @@ use crate::engine::table::spec;
 use crate::store::entry::{Entry, Extras};
 use crate::store::types::hyperloglog::{self as hll, Corrupted, Encoding, Union};
 use shoal_protocol::resp::Args;
+use std::borrow::Cow;
 
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM]);
 
@@ -66,9 +67,13 @@ fn corrupted(_: Corrupted) -> CmdError {
 }
 
 /// The sketch in an entry, and its encoding.
-fn sketch(entry: &Entry) -> Result<(&[u8], Encoding), CmdError> {
-    let Text::Bytes(bytes) = text(entry)? else { return Err(NOT_A_SKETCH) };
-    let encoding = hll::encoding(bytes).ok_or(NOT_A_SKETCH)?;
+fn sketch(entry: &Entry) -> Result<(Cow<'_, [u8]>, Encoding), CmdError> {
+    let bytes = match text(entry)? {
+        Text::Bytes(bytes) => Cow::Borrowed(bytes),
+        Text::Compressed(text, _) => Cow::Owned(text.plain()),
+        Text::Int(..) => return Err(NOT_A_SKETCH),
+    };
+    let encoding = hll::encoding(&bytes).ok_or(NOT_A_SKETCH)?;
     Ok((bytes, encoding))
 }
 
@@ -121,7 +126,7 @@ fn pfcount(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let mut union = Union::default();
         for key in args.from(1) {
             if let Some(entry) = cx.keys.read(key) {
-                union.merge(sketch(entry)?.0).map_err(corrupted)?;
+                union.merge(&sketch(entry)?.0).map_err(corrupted)?;
             }
         }
         cx.out.int(union.count() as i64);
@@ -133,10 +138,10 @@ fn pfcount(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Ok(());
     };
     let (bytes, _) = sketch(entry)?;
-    let count = match hll::cached_count(bytes) {
+    let count = match hll::cached_count(&bytes) {
         Some(count) => count,
         None => {
-            let count = hll::count(bytes).map_err(corrupted)?;
+            let count = hll::count(&bytes).map_err(corrupted)?;
             note(cx, key, count);
             count
         }
@@ -163,7 +168,7 @@ fn pfmerge(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut union = Union::default();
     for key in args.from(1) {
         if let Some(entry) = cx.keys.read(key) {
-            union.merge(sketch(entry)?.0).map_err(corrupted)?;
+            union.merge(&sketch(entry)?.0).map_err(corrupted)?;
         }
     }
     let (key, max_bytes) = (&args[1], sparse_max_bytes(cx));
@@ -196,13 +201,13 @@ fn pfdebug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let entry = cx.keys.entry_mut(key).ok_or(CmdError::new("ERR The specified key does not exist"))?;
     let (bytes, encoding) = sketch(entry)?;
     if is(word, "decode") {
-        let words = hll::decode(bytes).ok_or(CmdError::new("ERR HLL encoding is not sparse"))?;
+        let words = hll::decode(&bytes).ok_or(CmdError::new("ERR HLL encoding is not sparse"))?;
         cx.out.bulk(words.as_bytes());
     } else if is(word, "encoding") {
         cx.out.simple(encoding.name());
     } else if is(word, "getreg") {
         let mut union = Union::default();
-        union.merge(bytes).map_err(corrupted)?;
+        union.merge(&bytes).map_err(corrupted)?;
         to_dense(cx, key)?;
         cx.out.array(union.registers().len());
         union.registers().iter().for_each(|register| cx.out.int(i64::from(*register)));

@@ -47,6 +47,14 @@ pub(super) const MEMORY: Group = Group {
         row("key-memory-histograms", BOOL, "no", "Keep histograms of the memory that keys take.").inert(),
         row("lazyexpire-nested-arbitrary-keys", BOOL, "yes", "Let SCAN and RANDOMKEY expire keys in transactions.").hidden().inert(),
         row("activerehashing", BOOL, "yes", "Grow tables in idle moments too.").inert(),
+        row(
+            "compression",
+            BOOL,
+            "no",
+            "Store strings compressed where that saves memory, with a dictionary that each node trains on them. Clients \
+             see no difference.",
+        )
+        .shared(),
         row("import-mode", BOOL, "no", "Do not expire or evict keys while another server's data comes in.").shared(),
     ],
 };
@@ -60,7 +68,7 @@ pub(super) const CACHES: Group = Group {
             "",
             "A database with a name and its own rules, one line for each: cache sessions db=1 maxmemory=2gb ttl=20m. \
              The settings are db, maxmemory, policy, ttl, sliding, ack, sharded, replicated, tombstone, stale, keys, \
-             read-from, pipeline-order, port, memcached-port and state-server-port; see docs/caches.md.",
+             read-from, pipeline-order, compression, port, memcached-port and state-server-port; see docs/caches.md.",
         )
         .shared(),
         row(

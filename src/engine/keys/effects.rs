@@ -11,7 +11,7 @@ use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::completions::Attempt;
 use crate::state::replication::staging::is_worth_staging;
 use crate::state::replication::{Replication, Waits, effect, exported, logged};
-use crate::store::entry::{Entry, Mark, ValueRef};
+use crate::store::entry::{Entry, Mark};
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ impl<'a> Keys<'a> {
         }
         // A command would not tell that a client has won the right to refresh the value.
         let keeps_mark = |entry: &Entry| entry.is_marked(Mark::Won) && self.may_resend(key);
-        let is_long = |entry: &Entry| matches!(entry.value(), ValueRef::Shared(_)) && !keeps_mark(entry);
+        let is_long = |entry: &Entry| entry.is_long_string() && !keeps_mark(entry);
         if !is_only_change || !self.peek(key).is_some_and(is_long) {
             return;
         }
@@ -127,8 +127,9 @@ impl<'a> Keys<'a> {
         let Some(own) = partition.replication.as_mut().filter(|own| own.noted() == 1) else {
             return false;
         };
-        let is_long = |entry: &&Entry| matches!(entry.value(), ValueRef::Shared(_));
-        let Some(entry) = partition.dbs[db].find(h, key).filter(is_long) else { return false };
+        let Some(entry) = partition.dbs[db].find(h, key).filter(|entry| entry.is_long_string()) else {
+            return false;
+        };
         if is_worth_staging(added.len()) {
             return false;
         }
@@ -156,7 +157,7 @@ impl<'a> Keys<'a> {
     /// Lets replicas run a `command` that makes the latest change of its key, if they would otherwise be sent a long string.
     pub(crate) fn spare_long_string(&mut self, command: &[&[u8]]) {
         let key = command[1];
-        if self.peek(key).is_some_and(|entry| matches!(entry.value(), ValueRef::Shared(_))) {
+        if self.peek(key).is_some_and(Entry::is_long_string) {
             self.replicate_as(command.iter().copied(), key);
         }
     }

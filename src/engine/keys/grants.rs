@@ -31,12 +31,12 @@ impl<'s> Keys<'s> {
         let is_undoable = self.held.iter().any(|(_, partition)| partition.uncommitted.is_some());
         // Keys share a long string.
         let is_cloned = (stays || is_undoable) && matches!(entry.value(), ValueRef::Object(_));
-        self.grants().for_change(if is_cloned { entry.weight() } else { 0 }, entry.weight())
+        self.grants().for_change(if is_cloned { entry.weight() } else { 0 }, entry.plain_weight())
     }
 
     /// Whether there is memory to send replicas and the log the whole value of `key`, as memcached's commands do.
     pub(crate) fn may_resend(&self, key: &[u8]) -> bool {
-        let bytes = self.peek(key).filter(|_| self.state.writes_effects()).map_or(0, Entry::weight);
+        let bytes = self.peek(key).filter(|_| self.state.writes_effects()).map_or(0, Entry::plain_weight);
         let grants = Grants { sends_values: true, ..self.grants() };
         bytes <= INLINE_MAX || (!memory::is_short() && grants.for_change(0, bytes).is_ok())
     }
@@ -50,6 +50,7 @@ impl<'s> Keys<'s> {
                 text.len() + if len > text.len() { len } else { 0 }
             }
             Some(ValueRef::Shared(text)) if len <= text.capacity() => 0,
+            Some(ValueRef::Compressed(text)) => len.max(text.plain_len()),
             _ => len,
         };
         self.grants().for_replayed_work(bytes).map_err(|_| NO_ROOM)

@@ -40,6 +40,7 @@ impl Keys<'_> {
         let is_long = |value: Element| matches!(value, Element::Str(text) if text.len() > INLINE_MAX);
         let fields: Vec<Option<Vec<u8>>> = match self.peek(key).map(Entry::value) {
             Some(ValueRef::Shared(_)) => vec![None],
+            Some(ValueRef::Compressed(text)) if text.plain_len() > INLINE_MAX => vec![None],
             Some(ValueRef::Object(Object::Hash(hash))) if !names.is_empty() => {
                 let long = names.iter().filter(|name| hash.get(name).is_some_and(is_long));
                 long.map(|name| Some(name.to_vec())).collect()

@@ -1,6 +1,6 @@
 //! Notes the reads of a replica's keys for their primary (`state/replication/read_leases/reads.rs`).
 
-use super::Keys;
+use super::{Keys, Rare};
 use crate::state::replication::read_leases::reads::Read;
 use crate::store::entry::{Entry, Mark};
 use crate::store::table::Place;
@@ -10,7 +10,8 @@ impl Keys<'_> {
     #[inline(never)]
     pub(super) fn touch_copy(&mut self, key: &[u8], at: usize, place: Place) -> Option<&mut Entry> {
         let (db, now_ms, recorder) = (self.db, self.now_ms, self.recorder());
-        let partition = &mut *self.held[at].1;
+        let (number, partition) = &mut self.held[at];
+        let partition = &mut **partition;
         let lease = partition.replication.as_mut().and_then(|own| own.read_lease.as_mut());
         let entry = partition.dbs.entry_to_stamp(db, place)?;
         let before = entry.clock();
@@ -18,6 +19,9 @@ impl Keys<'_> {
         if let Some(lease) = lease.filter(|lease| entry.clock() != before && lease.reads.has_room(key)) {
             let count = recorder.reads_between(before, entry.clock(), now_ms);
             lease.reads.add(Read { db, key, count, is_fetched: false });
+        }
+        if entry.is_compressed() {
+            Rare::note_compressed(&mut self.rare, *number, db, key);
         }
         Some(entry)
     }

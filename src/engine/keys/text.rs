@@ -2,6 +2,7 @@
 
 use super::Keys;
 use crate::engine::error::{CmdError, WRONG_TYPE};
+use crate::store::compression::Compressed;
 use crate::store::entry::{Entry, Extras, INLINE_MAX, Payload, ValueRef};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,6 +13,8 @@ pub enum Text<'a> {
     Bytes(&'a [u8]),
     /// An integer, formatted when needed.
     Int(itoa::Buffer, i64),
+    /// A compressed string, and its bytes once they are needed.
+    Compressed(Compressed<'a>, Option<Vec<u8>>),
 }
 
 impl Text<'_> {
@@ -20,12 +23,18 @@ impl Text<'_> {
         match self {
             Text::Bytes(bytes) => bytes,
             Text::Int(buffer, n) => buffer.format(*n).as_bytes(),
+            Text::Compressed(text, plain) => plain.get_or_insert_with(|| text.plain()),
         }
     }
 
     /// Its length in bytes.
     pub fn len(&mut self) -> usize {
-        self.bytes().len()
+        if let Text::Compressed(text, _) = self { text.plain_len() } else { self.bytes().len() }
+    }
+
+    /// The memory that [`Text::bytes`] takes.
+    pub(crate) fn working_bytes(&self) -> usize {
+        if let Text::Compressed(text, _) = self { text.plain_len() } else { 0 }
     }
 
     /// Whether it is empty.
@@ -40,6 +49,7 @@ pub fn text(entry: &Entry) -> Result<Text<'_>, CmdError> {
         ValueRef::Inline(bytes) => Ok(Text::Bytes(bytes)),
         ValueRef::Shared(bytes) => Ok(Text::Bytes(bytes)),
         ValueRef::Int(n) => Ok(Text::Int(itoa::Buffer::new(), n)),
+        ValueRef::Compressed(text) => Ok(Text::Compressed(text, None)),
         ValueRef::Object(_) => Err(WRONG_TYPE),
     }
 }

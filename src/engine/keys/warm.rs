@@ -290,7 +290,7 @@ impl Keys<'_> {
                 continue;
             }
             let partition = &mut *self.held[at].1;
-            let weight = partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
+            let weight = partition.dbs[db].find(hash(key), key).map(|entry| entry.plain_weight());
             let notes = partition.notes(state, db);
             // Popping the last element deletes a list. If the list was never fetched, upstream's may still have elements.
             let is_blind = if weight.is_some() { touch != Touch::Replaced } else { notes.withholds(key) };

@@ -183,6 +183,7 @@ impl Keys<'_> {
                 }
             }
         });
+        dbs.clone().for_each(|db| state.compression.forget(db));
         self.state.tracking.flushed();
         // A flush counts as a change even if there were no keys.
         self.dirty += 1 + removed;

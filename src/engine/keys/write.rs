@@ -78,6 +78,10 @@ impl Keys<'_> {
         self.forget_routed();
         let (at, h) = self.enter_at(entry.key());
         if db != own {
+            // It would keep the dictionary of its old database beyond a flush there. But a move must not need memory.
+            if entry.is_compressed() && self.state.has_room_for_plain(db) {
+                entry.decompress();
+            }
             self.recorder().take_from(Recorder::of(self.state, own), &mut entry, self.now_ms);
         }
         self.db = own;

@@ -19,7 +19,7 @@ mod model;
 mod sample;
 mod scope;
 
-pub(crate) use scope::Scope;
+pub(crate) use scope::{Scope, evicts_in, node_bytes};
 
 use super::access::adaptive::{self, Adaptive};
 use super::access::{AccessClock, Recorder};
@@ -40,7 +40,7 @@ use lag::Lag;
 use model::Model;
 use parking_lot::Mutex;
 use sample::{Candidate, Pool, fill, score};
-use scope::{Order, Policy, node_bytes};
+use scope::{Order, Policy};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -224,6 +224,7 @@ pub(super) fn is_stuck(state: &State, scope: Scope) -> bool {
         && (!scope.evicts(state)
             || state.eviction.of(scope).stuck_under.load(Relaxed) == settings_number(state))
         && !is_tolerated(state, scope, scope.excess(state))
+        && !state.may_compress_more(scope)
 }
 
 /// Whether an `excess` is tolerated: extra copies are about to give way, or this is a standby whose source evicts for it.
@@ -293,6 +294,11 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     if state.scripts.is_busy() || state.snapshots.keep_keys() {
         // A script that exceeds its time limit lets others run, but the keys it has seen must stay.
         return Room::Made;
+    }
+    if state.compression.has_been_on()
+        && let Some(room) = state.compress_for_room(scope, &excess)
+    {
+        return room;
     }
     let (eviction, policy) = (state.eviction.of(scope), settings_number(state));
     // A search that finds nothing visits all partitions, so one thread at a time repeats it.

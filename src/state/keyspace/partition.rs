@@ -86,6 +86,7 @@ pub struct Partition {
     pub is_paused: bool,
     /// What it has added to the node's memory; `None` for a scratch copy.
     pub(super) added: Option<super::usage::Added>,
+    pub(in crate::state) compression: crate::state::compression::InPartition,
 }
 
 impl Partition {
@@ -106,6 +107,7 @@ impl Partition {
             warm: BTreeMap::new(),
             is_paused: false,
             added: None,
+            compression: Default::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! How much memory the databases of a node take, copies included.
 //!
 //! Named caches are counted for their quotas. A node inside another program counts all databases, as its allocator cannot
-//! tell the node's memory from the program's. Each [`Db`](crate::store::db::Db) counts its own entries, and whoever has changed
+//! tell the node's memory from the program's. So does one that compresses. Each [`Db`](crate::store::db::Db) counts its own entries, and whoever has changed
 //! a partition adds the difference to the sums here. Housekeeping does that for whoever has not.
 //!
 //! A worker keeps small differences to itself, within its *slack*, so that a write moves no cache line that all workers read. It sees its own,
@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::state::sync::worker::present_worker;
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 /// The index of the sum over all databases.
 const TOTAL: usize = MAX_CACHES + 1;
@@ -25,8 +25,9 @@ const MAX_SLACK_BYTES: usize = 128 << 10;
 
 /// The sums over all partitions.
 pub(crate) struct Usage {
-    /// All databases for an embedded node, else none.
+    /// The databases that are counted even if they are no caches: all, or none.
     always: AtomicU64,
+    is_embedded: AtomicBool,
     /// By database, then for all further ones, then the [`TOTAL`] of an embedded node. They wrap, as a difference may be negative.
     sums: Box<[CachePadded<AtomicUsize>]>,
     /// What each worker has not added to them yet.
@@ -46,18 +47,29 @@ impl Usage {
         let sums = (0..=TOTAL).map(|_| CachePadded::default()).collect();
         let held =
             (0..workers).map(|_| CachePadded::new([const { AtomicUsize::new(0) }; TOTAL + 1])).collect();
-        Usage { always: AtomicU64::new(0), sums, held, slack: CachePadded::default() }
+        Usage {
+            always: AtomicU64::new(0),
+            is_embedded: AtomicBool::new(false),
+            sums,
+            held,
+            slack: CachePadded::default(),
+        }
     }
 
     /// Makes the node's memory that of its databases. They must be empty.
     pub(crate) fn embed(&self) {
+        self.is_embedded.store(true, Relaxed);
+        self.count_all();
+    }
+
+    pub(crate) fn count_all(&self) {
         self.always.store(u64::MAX, Relaxed);
     }
 
     /// Whether the node's memory is that of its databases, and not what the allocator counts.
     #[inline(always)]
     pub(crate) fn is_embedded(&self) -> bool {
-        self.always.load(Relaxed) != 0
+        self.is_embedded.load(Relaxed)
     }
 
     /// The memory of the cache with database `db`, in bytes.
@@ -126,7 +138,6 @@ impl Usage {
         self.sums[at].fetch_add(growth, Relaxed);
     }
 
-    #[inline(never)]
     fn count(&self, partition: &mut Partition, counted: u64) {
         let Some(added) = &mut partition.added else { return };
         added.bytes.resize(partition.dbs.count(), 0);
@@ -169,13 +180,21 @@ impl State {
         self.usage.always.load(Relaxed) | self.caches.named()
     }
 
-    /// Counts by how much the memory of `partition` has changed.
+    /// Counts by how much the memory of `partition` has changed, once its new strings are compressed.
     #[inline(always)]
     pub(crate) fn count_memory(&self, partition: &mut Partition) {
         if let counted @ 1.. = self.counted_databases()
             && partition.dbs.has_unweighed(counted)
         {
-            self.usage.count(partition, counted);
+            self.count_changes(partition, counted);
         }
+    }
+
+    #[inline(never)]
+    fn count_changes(&self, partition: &mut Partition, counted: u64) {
+        if self.compression.has_been_on() {
+            self.compress_changes(partition);
+        }
+        self.usage.count(partition, counted);
     }
 }

@@ -215,6 +215,7 @@ fn size(entry: &Entry) -> usize {
     match entry.value() {
         ValueRef::Inline(text) => text.len(),
         ValueRef::Shared(text) => text.len(),
+        ValueRef::Compressed(text) => text.plain_len(),
         ValueRef::Int(number) => itoa::Buffer::new().format(number).len(),
         ValueRef::Object(_) => entry.memory_bytes(),
     }

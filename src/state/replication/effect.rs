@@ -118,6 +118,7 @@ pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     write_put_by(out, db, entry, |out| match entry.value() {
         ValueRef::Inline(text) => bytes(out, text),
         ValueRef::Shared(text) => bytes(out, text),
+        ValueRef::Compressed(text) => bytes(out, &text.plain()),
         ValueRef::Int(n) => bytes(out, itoa::Buffer::new().format(n).as_bytes()),
         ValueRef::Object(object) => write_object(out, object),
     });

@@ -6,12 +6,14 @@
 //! changes to the keys do not alter the answer.
 
 use crate::state::keyspace::partition::Dbs;
-use crate::store::entry::ValueRef;
+use crate::store::compression::Frame;
+use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::long::Long;
 use crate::store::types::listpack::Element;
 use crate::store::value::Object;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Where a quoted value is stored: in a string key, or in a field of a hash.
@@ -44,20 +46,54 @@ pub(crate) struct Quoted {
     /// The answer without the quoted values.
     rest: Vec<u8>,
     /// The values, each with the offset in `rest` at which it is inserted.
-    values: Vec<(usize, Arc<Long>)>,
+    values: Vec<(usize, Kept)>,
+}
+
+/// A quoted value. That of a string key shares its memory with the key.
+enum Kept {
+    Plain(Arc<Long>),
+    Compressed(Arc<Frame>),
+}
+
+impl Kept {
+    fn len(&self) -> usize {
+        match self {
+            Kept::Plain(text) => text.len(),
+            Kept::Compressed(frame) => frame.view().plain_len(),
+        }
+    }
 }
 
 impl Source {
-    /// Looks up the value. Returns its bytes, and for a string key also the allocation that can be shared.
-    fn find<'d>(&self, dbs: &'d Dbs) -> Option<(&'d [u8], Option<&'d Arc<Long>>)> {
-        match (dbs[self.db].find(hash(&self.key), &self.key)?.value(), &self.field) {
-            (ValueRef::Shared(text), None) => Some((&text[..], Some(text))),
+    fn entry<'d>(&self, dbs: &'d Dbs) -> Option<&'d Entry> {
+        dbs[self.db].find(hash(&self.key), &self.key)
+    }
+
+    /// The bytes of the value.
+    fn find<'d>(&self, dbs: &'d Dbs) -> Option<Cow<'d, [u8]>> {
+        match (self.entry(dbs)?.value(), &self.field) {
+            (ValueRef::Shared(text), None) => Some(text[..].into()),
+            (ValueRef::Compressed(text), None) => Some(text.plain().into()),
             (ValueRef::Object(Object::Hash(fields)), Some(field)) => match fields.get(field)? {
-                Element::Str(text) => Some((text, None)),
+                Element::Str(text) => Some(text.into()),
                 Element::Int(_) => None,
             },
             _ => None,
         }
+    }
+
+    /// The value, if it has `len` bytes.
+    fn keep(&self, len: usize, dbs: &Dbs) -> Option<Kept> {
+        let entry = self.entry(dbs)?;
+        let kept = match (entry.value(), &self.field) {
+            (ValueRef::Shared(text), None) => Kept::Plain(Arc::clone(text)),
+            (ValueRef::Compressed(_), None) => Kept::Compressed(entry.frame()),
+            _ => {
+                let text = self.find(dbs).filter(|text| text.len() == len)?;
+                Kept::Plain(Arc::new(Long::from(crate::memory::aside(|| text.into_owned()))))
+            }
+        };
+        (kept.len() == len).then_some(kept)
     }
 }
 
@@ -69,9 +105,9 @@ impl Quoting {
         // What is left of the answer is `unread`, followed by `chunks`.
         let mut unread: &[u8] = &[];
         for source in sources {
-            let Some((value, _)) = source.find(dbs) else { continue };
+            let Some(value) = source.find(dbs) else { continue };
             let mut ahead = [unread].into_iter().chain(chunks.iter().copied()).enumerate();
-            let Some((nth, at)) = ahead.find_map(|(nth, chunk)| Some((nth, position(chunk, value)?))) else {
+            let Some((nth, at)) = ahead.find_map(|(nth, chunk)| Some((nth, position(chunk, &value)?))) else {
                 continue;
             };
             // All that comes before the value belongs to the rest.
@@ -102,9 +138,7 @@ impl Quoting {
             if source.db >= databases || !(previous_at..=self.rest.len()).contains(&at) {
                 return None;
             }
-            let (text, shared) = source.find(dbs).filter(|(text, _)| text.len() == len)?;
-            let copy = || Arc::new(Long::from(crate::memory::aside(|| text.to_vec())));
-            values.push((at, shared.map_or_else(copy, Arc::clone)));
+            values.push((at, source.keep(len, dbs)?));
             previous_at = at;
         }
         Some(Quoted { rest: self.rest, values })
@@ -133,7 +167,10 @@ impl Quoted {
         let mut done = 0;
         for (at, value) in &self.values {
             answer.extend_from_slice(&self.rest[done..*at]);
-            answer.extend_from_slice(value);
+            match value {
+                Kept::Plain(text) => answer.extend_from_slice(text),
+                Kept::Compressed(frame) => answer.extend(frame.view().plain()),
+            }
             done = *at;
         }
         answer.extend_from_slice(&self.rest[done..]);

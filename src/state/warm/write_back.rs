@@ -112,7 +112,7 @@ impl Order {
             Change::Steps(..) | Change::Whole => {
                 let mut copy = entry.copy_as(key);
                 copy.set_marks(entry.marks());
-                (Order::Store(copy), entry.weight())
+                (Order::Store(copy), entry.plain_weight())
             }
         }
     }
@@ -123,6 +123,7 @@ fn length(entry: &Entry) -> (&'static str, usize) {
     match entry.value() {
         ValueRef::Inline(text) => ("STRLEN", text.len()),
         ValueRef::Shared(text) => ("STRLEN", text.len()),
+        ValueRef::Compressed(text) => ("STRLEN", text.plain_len()),
         ValueRef::Int(number) => ("STRLEN", itoa::Buffer::new().format(number).len()),
         ValueRef::Object(Object::List(list)) => ("LLEN", list.len()),
         ValueRef::Object(Object::Hash(hash)) => ("HLEN", hash.len()),

@@ -7,19 +7,78 @@
 //! in the table calls [`Db::take_back`] first.
 //!
 //! A weight is exact for a string, and an estimate for a collection.
+//!
+//! As it sees all changes, the meter also notes the strings that are to be compressed (`compression.rs`).
 
 use super::Db;
+use super::compression::{Compressing, Savings};
 use crate::store::entry::Entry;
-use crate::store::table::{BYTES_PER_ITEM, Place};
+use crate::store::hasher::hash;
+use crate::store::table::{BYTES_PER_ITEM, Keyed, Place};
 
 /// The size of a record in the timing wheel.
 const BYTES_PER_EXPIRY: usize = 4;
 
 /// The memory of a database's entries.
+#[derive(Default)]
 pub(super) struct Meter {
+    pub(super) bytes: usize,
+    pub(super) savings: Savings,
+    lent: Option<Loan>,
+    pub(super) compressing: Option<Box<Compressing>>,
+}
+
+/// The entry that may have changed.
+#[derive(Clone, Copy)]
+struct Loan {
+    place: Place,
+    before: Weights,
+    is_overwritten: bool,
+}
+
+/// What an entry adds to a meter.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Weights {
     bytes: usize,
-    /// The entry that may have changed, and its weight before.
-    lent: Option<(Place, usize)>,
+    /// 0 unless it is compressed.
+    plain_bytes: usize,
+}
+
+impl Weights {
+    #[inline]
+    pub(super) fn of(entry: &Entry) -> Weights {
+        Weights {
+            bytes: entry.weight(),
+            plain_bytes: if entry.is_compressed() { entry.plain_weight() } else { 0 },
+        }
+    }
+}
+
+impl Meter {
+    #[inline]
+    pub(super) fn add(&mut self, Weights { bytes, plain_bytes }: Weights) {
+        self.bytes += bytes;
+        if plain_bytes != 0 {
+            self.savings.keys += 1;
+            self.savings.bytes += plain_bytes.saturating_sub(bytes);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, Weights { bytes, plain_bytes }: Weights) {
+        self.bytes = self.bytes.saturating_sub(bytes);
+        if plain_bytes != 0 {
+            self.savings.keys = self.savings.keys.saturating_sub(1);
+            self.savings.bytes = self.savings.bytes.saturating_sub(plain_bytes.saturating_sub(bytes));
+        }
+    }
+
+    #[inline]
+    fn note_written(&mut self, entry: &Entry) {
+        if let Some(own) = self.compressing.as_mut().filter(|_| entry.compressible().is_some()) {
+            own.written.push(hash(entry.key()));
+        }
+    }
 }
 
 impl Db {
@@ -30,11 +89,16 @@ impl Db {
         if let Some(indexes) = &mut self.search {
             indexes.settle(&self.table);
         }
-        if self.meter.is_none() && !self.is_empty() {
-            self.meter = Some(Box::new(Meter { bytes: self.iter().map(Entry::weight).sum(), lent: None }));
-        }
+        self.begin_to_meter();
         let entries = self.meter.as_ref().map_or(0, |meter| meter.bytes);
         entries + self.bytes_beside_entries() + self.remains.as_mut().map_or(0, |remains| remains.bytes())
+    }
+
+    pub(super) fn begin_to_meter(&mut self) {
+        if self.meter.is_none() && !self.is_empty() {
+            let meter = self.meter.insert(Box::default());
+            self.table.iter().for_each(|entry| meter.add(Weights::of(entry)));
+        }
     }
 
     /// The memory that dropping the database frees, in bytes: what was counted for it, or else an estimate.
@@ -58,7 +122,7 @@ impl Db {
     #[inline(always)]
     pub(super) fn lend(&mut self, place: Place) {
         if self.meter.is_some() {
-            self.lend_metered(Some(place));
+            self.lend_metered(Some(place), false);
         }
     }
 
@@ -66,7 +130,15 @@ impl Db {
     #[inline(always)]
     pub(super) fn lend_key(&mut self, h: u32, key: &[u8]) {
         if self.meter.is_some() {
-            self.lend_metered(self.table.locate(h, key));
+            self.lend_metered(self.table.locate(h, key), false);
+        }
+    }
+
+    /// [`Db::lend_key`] for a new value, which may weigh the same as the old one.
+    #[inline(always)]
+    pub(super) fn lend_to_overwrite(&mut self, h: u32, key: &[u8]) {
+        if self.meter.is_some() {
+            self.lend_metered(self.table.locate(h, key), true);
         }
     }
 
@@ -74,18 +146,26 @@ impl Db {
     #[inline(always)]
     pub(super) fn take_back(&mut self) {
         if self.meter.is_some() {
-            self.lend_metered(None);
+            self.lend_metered(None, false);
         }
     }
 
     #[inline(never)]
-    fn lend_metered(&mut self, place: Option<Place>) {
+    fn lend_metered(&mut self, place: Option<Place>, is_overwritten: bool) {
         let Some(meter) = &mut self.meter else { return };
-        let weight = |place| self.table.at(place).map_or(0, Entry::weight);
-        if let Some((place, before)) = meter.lent {
-            meter.bytes = (meter.bytes + weight(place)).saturating_sub(before);
+        if let Some(loan) = meter.lent
+            && let Some(entry) = self.table.at(loan.place)
+        {
+            let now = Weights::of(entry);
+            if now != loan.before || loan.is_overwritten {
+                meter.add(now);
+                meter.remove(loan.before);
+                meter.note_written(entry);
+            }
         }
-        meter.lent = place.map(|place| (place, weight(place)));
+        meter.lent = place.and_then(|place| {
+            Some(Loan { place, before: Weights::of(self.table.at(place)?), is_overwritten })
+        });
     }
 
     /// Counts an entry that is about to enter the table.
@@ -93,7 +173,8 @@ impl Db {
     pub(super) fn weigh_in(&mut self, entry: &Entry) {
         self.take_back();
         if let Some(meter) = &mut self.meter {
-            meter.bytes += entry.weight();
+            meter.add(Weights::of(entry));
+            meter.note_written(entry);
         }
     }
 
@@ -101,7 +182,7 @@ impl Db {
     #[inline(always)]
     pub(super) fn weigh_out(&mut self, entry: &Entry) {
         if let Some(meter) = &mut self.meter {
-            meter.bytes = meter.bytes.saturating_sub(entry.weight());
+            meter.remove(Weights::of(entry));
         }
     }
 }

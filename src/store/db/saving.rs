@@ -295,6 +295,10 @@ impl Saving {
             // A change in place copies a string that is shared. Without ample room for that, it stays with its entry.
             ValueRef::Shared(text) if text.len() > LONG_BYTES => memory::has_room(2 * text.len())
                 .then(|| Frozen::Text { text: Arc::clone(text), is_held: will_change }),
+            // One write may change many keys, whose plain strings have no room together.
+            ValueRef::Compressed(text) if will_change || text.plain_len() > LONG_BYTES => {
+                Some(Frozen::Compressed(entry.frame()))
+            }
             ValueRef::Object(object) if object.len() > LARGE_LEN || object.memory_bytes() > LARGE_BYTES => {
                 object.freeze().map(Frozen::Object)
             }

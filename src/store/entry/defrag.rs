@@ -1,6 +1,7 @@
 //! Moves an entry, and the long string that it owns.
 
 use super::{Entry, Tag};
+use crate::store::compression::Frame;
 use crate::store::defrag::Mover;
 use crate::store::long::Long;
 use std::sync::Arc;
@@ -14,6 +15,14 @@ impl Entry {
         // SAFETY: this is the entry's layout, and nothing points into an entry while it is borrowed mutably.
         self.0 = unsafe { mover.block(self.0.cast(), Self::layout(self.size())) }.cast();
         let header = *self.header();
+        if header.tag == Tag::LongCompressed {
+            // SAFETY: the tag says that such an `Arc` lies there.
+            let frame = unsafe { &mut *self.at_mut::<Arc<Frame>>(header.word_at()) };
+            if let Some(frame) = Arc::get_mut(frame) {
+                mover.vec(&mut frame.bytes);
+            }
+            return;
+        }
         if header.tag != Tag::Shared {
             return;
         }

@@ -6,6 +6,7 @@ fn bytes(entry: &Entry) -> Vec<u8> {
         ValueRef::Inline(bytes) => bytes.to_vec(),
         ValueRef::Int(n) => n.to_string().into_bytes(),
         ValueRef::Shared(bytes) => bytes.to_vec(),
+        ValueRef::Compressed(text) => text.plain(),
         ValueRef::Object(_) => panic!("not a string"),
     }
 }

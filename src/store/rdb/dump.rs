@@ -29,7 +29,7 @@ impl Dump {
         let bytes = match value {
             ValueRef::Shared(text) => text.len(),
             ValueRef::Object(object) => object.weight(),
-            ValueRef::Inline(_) | ValueRef::Int(_) => 0,
+            ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Compressed(_) => 0,
         };
         bytes > 16 * Dump::STEP_BYTES
     }

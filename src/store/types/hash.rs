@@ -5,6 +5,9 @@
 //! as in Redis. A field with an expiry also requires the table, so hashes without such fields have no
 //! overhead for them.
 //!
+//! A few fields with a long text, such as a session, would take a third more memory as a table. They stay in the
+//! listpack, and are only reported and dumped as a table.
+//!
 //! The current time is passed in. An expired field stays until [`Hash::expire_due`] is called, so commands
 //! call that first if [`Hash::next_expiry`] requires it. Where expired fields must not be removed yet, or are
 //! too many, commands call [`Hash::hide_due`] instead: a hidden field still counts and is included in a dump,
@@ -24,6 +27,10 @@ use crate::store::table::{Keyed, Step};
 use field::Field;
 use fields::Fields;
 use std::collections::HashSet;
+
+/// The largest listpack that is reported as a table. Lookups and changes take longer as it grows.
+const MAX_PACKED_TABLE_FIELDS: usize = 64;
+const MAX_PACKED_TABLE_BYTES: usize = 8 << 10;
 
 /// Maximum size of a hash in listpack encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +55,27 @@ pub struct Hash {
 
 #[derive(Clone)]
 enum Form {
-    Listpack(Listpack),
+    Listpack(Listpack, Reported),
     Table(Box<Fields>),
+}
+
+/// The encoding that clients see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reported {
+    Listpack,
+    Table,
+}
+
+impl Reported {
+    /// What it is once a name or value of `len` bytes has been stored.
+    fn with_text(self, len: usize, limits: HashLimits) -> Reported {
+        if len > limits.max_listpack_value { Reported::Table } else { self }
+    }
+
+    /// Whether a listpack of this size is kept, as far as that depends on the encoding.
+    fn allows(self, fields: usize, bytes: usize) -> bool {
+        self == Reported::Listpack || (fields <= MAX_PACKED_TABLE_FIELDS && bytes <= MAX_PACKED_TABLE_BYTES)
+    }
 }
 
 impl Default for Hash {
@@ -61,7 +87,7 @@ impl Default for Hash {
 impl Hash {
     /// An empty hash.
     pub fn new() -> Self {
-        Hash { form: Form::Listpack(Listpack::new()) }
+        Hash { form: Form::Listpack(Listpack::new(), Reported::Listpack) }
     }
 
     /// Builds a hash from a dumped listpack of alternating names and values; `None` if it is empty, lacks a
@@ -71,17 +97,23 @@ impl Hash {
         if len == 0 || len % 2 == 1 || !listpack.is_unique(1) {
             return None;
         }
-        let mut hash = Hash { form: Form::Listpack(listpack) };
+        let mut hash = Hash { form: Form::Listpack(listpack, Reported::Listpack) };
         hash.expect_fields(len / 2, limits);
         Some(hash)
     }
 
-    /// The listpack of a small hash, for a dump.
+    /// The listpack of a hash with that encoding, for a dump.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
-            Form::Listpack(listpack) => Some(listpack),
-            Form::Table(_) => None,
+            Form::Listpack(listpack, Reported::Listpack) => Some(listpack),
+            _ => None,
         }
+    }
+
+    /// The listpack in which it is stored, whatever its encoding.
+    pub(crate) fn packed(&self) -> Option<&Listpack> {
+        let Form::Listpack(listpack, _) = &self.form else { return None };
+        Some(listpack)
     }
 
     /// Hides exactly the fields that expire at `now_ms` (Unix time in ms) or before.
@@ -107,7 +139,7 @@ impl Hash {
     /// The visible fields with their values, in the order of [`Hash::iter`].
     pub fn visible(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
-            Form::Listpack(listpack) => (listpack.iter(), None),
+            Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
         };
         Pairs(listpack).chain(fields.into_iter().flat_map(|fields| fields.visible().map(elements)))
@@ -116,7 +148,7 @@ impl Hash {
     /// Number of fields, including hidden ones.
     pub fn len(&self) -> usize {
         match &self.form {
-            Form::Listpack(listpack) => listpack.len() / 2,
+            Form::Listpack(listpack, _) => listpack.len() / 2,
             Form::Table(fields) => fields.table().len(),
         }
     }
@@ -124,7 +156,7 @@ impl Hash {
     /// Whether there are no fields.
     pub fn is_empty(&self) -> bool {
         match &self.form {
-            Form::Listpack(listpack) => listpack.is_empty(),
+            Form::Listpack(listpack, _) => listpack.is_empty(),
             Form::Table(fields) => fields.table().is_empty(),
         }
     }
@@ -140,15 +172,15 @@ impl Hash {
     /// The encoding, as reported by OBJECT ENCODING.
     pub fn encoding(&self) -> &'static str {
         match self.form {
-            Form::Listpack(_) => "listpack",
-            Form::Table(_) => "hashtable",
+            Form::Listpack(_, Reported::Listpack) => "listpack",
+            Form::Listpack(_, Reported::Table) | Form::Table(_) => "hashtable",
         }
     }
 
     /// [`Hash::allocated_bytes`] without visiting the table.
     pub(crate) fn weight(&self) -> usize {
         match &self.form {
-            Form::Listpack(listpack) => listpack.byte_len(),
+            Form::Listpack(listpack, _) => listpack.byte_len(),
             Form::Table(fields) => size_of::<Fields>() + fields.weight(),
         }
     }
@@ -156,7 +188,7 @@ impl Hash {
     /// Allocated bytes. For a large hash this visits every segment of the table.
     pub fn allocated_bytes(&self) -> usize {
         match &self.form {
-            Form::Listpack(listpack) => listpack.byte_len(),
+            Form::Listpack(listpack, _) => listpack.byte_len(),
             Form::Table(fields) => size_of::<Fields>() + fields.allocated_bytes(),
         }
     }
@@ -164,7 +196,7 @@ impl Hash {
     /// The value of `field`.
     pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
         match &self.form {
-            Form::Listpack(listpack) => Some(listpack.at(find(listpack, field)?.1)),
+            Form::Listpack(listpack, _) => Some(listpack.at(find(listpack, field)?.1)),
             Form::Table(fields) => Some(Element::Str(fields.find(field)?.value())),
         }
     }
@@ -172,7 +204,7 @@ impl Hash {
     /// Whether the field exists.
     pub fn contains(&self, field: &[u8]) -> bool {
         match &self.form {
-            Form::Listpack(listpack) => find(listpack, field).is_some(),
+            Form::Listpack(listpack, _) => find(listpack, field).is_some(),
             Form::Table(fields) => fields.find(field).is_some(),
         }
     }
@@ -195,11 +227,11 @@ impl Hash {
     ) -> usize {
         self.expect_fields(pairs.len(), limits);
         if pairs.len() > 1
-            && let Form::Listpack(listpack) = &mut self.form
+            && let Form::Listpack(listpack, reported) = &self.form
             && listpack.is_empty()
-            && let Some(whole) = listpack_of(pairs.clone(), limits)
+            && let Some(whole) = listpack_of(pairs.clone(), *reported, limits)
         {
-            *listpack = whole;
+            self.form = whole;
             return pairs.len();
         }
         pairs.filter(|(field, value)| self.set(field, value, limits)).count()
@@ -218,7 +250,7 @@ impl Hash {
         limits: HashLimits,
         change: impl FnOnce(Option<Element<'_>>) -> Result<i64, E>,
     ) -> Result<i64, E> {
-        if let Form::Listpack(listpack) = &mut self.form
+        if let Form::Listpack(listpack, _) = &mut self.form
             && let Some((_, at)) = find(listpack, field)
         {
             let number = change(Some(listpack.at(at)))?;
@@ -243,7 +275,7 @@ impl Hash {
     /// Removes a field; returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match &mut self.form {
-            Form::Listpack(listpack) => {
+            Form::Listpack(listpack, _) => {
                 let Some((name, _)) = find(listpack, field) else { return false };
                 listpack.remove_at(name, 2);
                 true
@@ -263,7 +295,7 @@ impl Hash {
     /// particular order for a table.
     pub fn iter(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
-            Form::Listpack(listpack) => (listpack.iter(), None),
+            Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
         };
         Pairs(listpack).chain(fields.into_iter().flat_map(|fields| fields.table().iter().map(elements)))
@@ -273,7 +305,7 @@ impl Hash {
     /// which is 0 at the end. A field that is present during the whole scan is visited exactly once.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, Element<'_>)) -> u64 {
         match &self.form {
-            Form::Listpack(listpack) => {
+            Form::Listpack(listpack, _) => {
                 Pairs(listpack.iter()).for_each(|(name, value)| visit(name, value));
                 0
             }
@@ -289,8 +321,8 @@ impl Hash {
     /// A uniformly random field.
     pub fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, Element<'_>)> {
         match &self.form {
-            Form::Listpack(listpack) if listpack.is_empty() => None,
-            Form::Listpack(listpack) => {
+            Form::Listpack(listpack, _) if listpack.is_empty() => None,
+            Form::Listpack(listpack, _) => {
                 let name = listpack.seek(2 * rng.usize(..listpack.len() / 2) as isize)?;
                 Some((listpack.at(name), listpack.at(listpack.end_of(name))))
             }
@@ -368,7 +400,7 @@ impl Hash {
     /// not expire.
     pub fn expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
-            Form::Listpack(listpack) => find(listpack, field).map(|_| None),
+            Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.find(field).map(Field::expiry_ms),
         }
     }
@@ -405,7 +437,7 @@ impl Hash {
     /// [`Hash::expiry`] of any field, including hidden ones.
     pub fn stored_expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
-            Form::Listpack(listpack) => find(listpack, field).map(|_| None),
+            Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.table().find(field).map(Field::expiry_ms),
         }
     }
@@ -416,7 +448,7 @@ impl Hash {
             return false;
         }
         match (&self.form, expiry_ms) {
-            (Form::Listpack(_), None) => true,
+            (Form::Listpack(..), None) => true,
             _ => self.make_table().set_expiry(field, expiry_ms),
         }
     }
@@ -424,7 +456,7 @@ impl Hash {
     /// The earliest expiry of any field, as Unix time in ms.
     pub fn next_expiry(&self) -> Option<u64> {
         match &self.form {
-            Form::Listpack(_) => None,
+            Form::Listpack(..) => None,
             Form::Table(fields) => fields.next_expiry(),
         }
     }
@@ -432,7 +464,7 @@ impl Hash {
     /// Whether more than `count` fields, but not all, expire at `now_ms` or before.
     pub fn has_many_due(&self, now_ms: u64, count: usize) -> bool {
         match &self.form {
-            Form::Listpack(_) => false,
+            Form::Listpack(..) => false,
             Form::Table(fields) => fields.has_many_due(now_ms, count) && !fields.are_all_due(now_ms),
         }
     }
@@ -446,23 +478,29 @@ impl Hash {
     /// to `gone`. Returns the number removed.
     pub fn expire_due(&mut self, now_ms: u64, limit: usize, gone: impl FnMut(&[u8])) -> usize {
         match &mut self.form {
-            Form::Listpack(_) => 0,
+            Form::Listpack(..) => 0,
             Form::Table(fields) => fields.expire_due(now_ms, limit, gone),
         }
     }
 
     fn store(&mut self, field: &[u8], value: &[u8], limits: HashLimits, keep_expiry: bool) -> bool {
-        if let Form::Listpack(listpack) = &mut self.form
-            && field.len().max(value.len()) <= limits.max_listpack_value
+        if let Form::Listpack(listpack, reported) = &mut self.form
             && listpack.fits(field.len() + value.len())
         {
-            if let Some((_, at)) = find(listpack, field) {
-                listpack.replace(at, value);
-                return false;
-            }
-            if listpack.len() / 2 < limits.max_listpack_entries {
-                listpack.push_back_pair(field, value);
-                return true;
+            *reported = reported.with_text(field.len().max(value.len()), limits);
+            let (fields, bytes) = (listpack.len() / 2, listpack.byte_len() + value.len());
+            match find(listpack, field) {
+                Some((_, at)) if reported.allows(fields, bytes - (listpack.end_of(at) - at)) => {
+                    listpack.replace(at, value);
+                    return false;
+                }
+                None if fields < limits.max_listpack_entries
+                    && reported.allows(fields + 1, bytes + field.len()) =>
+                {
+                    listpack.push_back_pair(field, value);
+                    return true;
+                }
+                _ => {}
             }
         }
         self.make_table().set(field, value, keep_expiry)
@@ -470,7 +508,7 @@ impl Hash {
 
     /// Converts a listpack to a table and returns the table.
     fn make_table(&mut self) -> &mut Fields {
-        if let Form::Listpack(listpack) = &self.form {
+        if let Form::Listpack(listpack, _) = &self.form {
             debug_assert!(listpack.len().is_multiple_of(2), "a name without a value");
             let (mut names, mut values) = (itoa::Buffer::new(), itoa::Buffer::new());
             let mut fields = Fields::default();
@@ -481,14 +519,14 @@ impl Hash {
         }
         match &mut self.form {
             Form::Table(fields) => fields,
-            Form::Listpack(_) => unreachable!("a listpack was replaced just now"),
+            Form::Listpack(..) => unreachable!("a listpack was replaced just now"),
         }
     }
 
     /// See [`Object::defragment`](crate::store::value::Object::defragment).
     pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
         match &mut self.form {
-            Form::Listpack(listpack) => {
+            Form::Listpack(listpack, _) => {
                 listpack.defragment(mover);
                 true
             }
@@ -500,22 +538,21 @@ impl Hash {
     }
 }
 
-/// Builds the listpack of a hash with these fields; `None` if a name is repeated or an element is too large
+/// Builds the listpack of a hash with these fields; `None` if a name is repeated or they are too large
 /// for a listpack.
 fn listpack_of<'a>(
-    pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    pairs: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    mut reported: Reported,
     limits: HashLimits,
-) -> Option<Listpack> {
+) -> Option<Form> {
     let mut room = 0usize;
     for (field, value) in pairs.clone() {
-        if field.len().max(value.len()) > limits.max_listpack_value {
-            return None;
-        }
+        reported = reported.with_text(field.len().max(value.len()), limits);
         room = room
             .saturating_add(Draft::most_bytes(field.len()))
             .saturating_add(Draft::most_bytes(value.len()));
     }
-    if room >= Listpack::MAX_BYTES / 2 {
+    if room >= Listpack::MAX_BYTES / 2 || !reported.allows(pairs.len(), room) {
         return None;
     }
     let mut draft = Draft::new(room);
@@ -524,7 +561,7 @@ fn listpack_of<'a>(
             return None;
         }
     }
-    Some(draft.finish())
+    Some(Form::Listpack(draft.finish(), reported))
 }
 
 /// Iterator over the names and values of a listpack.

@@ -116,7 +116,7 @@ fn weight(partition: &Partition, wanted: &Wanted, values: &Values, dbs: &[usize]
     let tables = dbs.iter().filter_map(|db| partition.dbs.get(*db));
     tables
         .flat_map(|table| wanted.keys.iter().filter_map(|key| table.find(hash(key), key)))
-        .map(|entry| weight_of_part(entry).unwrap_or_else(|| entry.weight()))
+        .map(|entry| weight_of_part(entry).unwrap_or_else(|| entry.plain_weight()))
         .sum()
 }
 
@@ -136,7 +136,11 @@ pub(super) fn are_small(partition: &Partition, wanted: &Wanted, limit: usize) ->
     let Some(db) = partition.dbs.get(wanted.reads.db) else { return true };
     let mut tables = [db].into_iter().chain(db.remains());
     tables.all(|table| {
-        wanted.keys.iter().filter_map(|key| table.find(hash(key), key)).all(|entry| entry.weight() <= limit)
+        wanted
+            .keys
+            .iter()
+            .filter_map(|key| table.find(hash(key), key))
+            .all(|entry| entry.plain_weight() <= limit)
     })
 }
 

@@ -98,7 +98,8 @@ pub(super) fn pending_writes_of(
     change: &PartitionChange,
 ) -> Vec<(DbKey, Change)> {
     let mut writes = steps_in(state, &change.effects).unwrap_or_default();
-    let weight = |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.weight());
+    let weight =
+        |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.plain_weight());
     for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
         let write = writes.entry((*db, key[..].into())).or_insert(Change::Whole);
         if weight(*db, key) <= Some(SMALL_BYTES) {

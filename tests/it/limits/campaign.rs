@@ -32,7 +32,9 @@ fn variable(name: &str) -> Option<u64> {
 
 fn run(seed: u64) {
     let settings = SETTINGS[seed as usize % 3];
-    let args = [&["--appendonly", "yes", "--cluster-lease-time", "5000"], settings].concat();
+    let compresses = ["no", "yes"][usize::from(seed % 4 >= 2)];
+    let usual = ["--appendonly", "yes", "--cluster-lease-time", "5000", "--compression", compresses];
+    let args = [&usual, settings].concat();
     let has_gateway = seed % 9 >= 6;
     let members = if seed.is_multiple_of(2) && !has_gateway { 1 } else { 3 };
     let mut cluster = capped_cluster(&vec![ULIMIT_MB; members], &args);
@@ -172,7 +174,8 @@ impl Campaign<'_> {
     /// Has hundreds of clients send the same requests at once, on values of a drawn size. Some of them never read.
     fn send_crowd(&mut self) {
         let bytes = 10_000 << self.requests.rng.u8(..6);
-        let value = self.requests.noise(bytes);
+        // Replies with strings that shrink take far more memory than these do.
+        let value = if self.requests.rng.bool() { self.requests.noise(bytes) } else { vec![b'x'; bytes] };
         let each = |line: &str| Vec::from_iter((0..12).map(|n| words(&line.replace('#', &n.to_string()))));
         let with_value = |line: &str| {
             Vec::from_iter(each(line).into_iter().map(|head| [head, vec![value.clone()]].concat()))
@@ -388,6 +391,30 @@ fn start_again(cluster: &mut Cluster, seed: u64) {
 
 mod long {
     use super::*;
+
+    /// Such a key is copied far more often than a value, and ended the gateway.
+    #[test]
+    fn huge_keys_in_transactions_end_no_coordinator() {
+        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &["--cluster-lease-time", "5000"]);
+        cluster.nodes.push(capped_gateway(&cluster));
+        for (node, megabytes) in [0, 3].into_iter().flat_map(|at| [5, 15, 30, 45].map(|mb| (at, mb))) {
+            let (mut client, key) = (cluster.nodes[node].connect(), "k".repeat(megabytes << 20));
+            for lines in [
+                &["MULTI", "SMOVE # set 1", "EXEC"][..],
+                &["SUNIONSTORE # set other"],
+                &["BLPOP # list queue 0.1"],
+                &["SET name 1", "RENAME name #", "DEL #"],
+            ] {
+                for line in lines {
+                    let words =
+                        Vec::from_iter(line.split(' ').map(|word| if word == "#" { &key } else { word }));
+                    let reply = client.call(&words).unwrap_or_else(|error| panic!("{line}: {error}"));
+                    assert!(megabytes > 5 || !reply.is_error(), "{line}: {reply:.100}");
+                }
+            }
+            cluster.nodes.iter().for_each(assert_sound);
+        }
+    }
 
     #[test]
     fn drawn_requests_end_no_node() {

@@ -65,14 +65,14 @@ pub(super) fn before(
         // A copy would share the bytes, and make a later change in place copy them all.
         (ValueRef::Shared(_), _) if keeps_contents => Some(Part::Nothing),
         (ValueRef::Shared(bytes), _) => of_string(command.edit, args, bytes),
-        (ValueRef::Inline(_) | ValueRef::Int(_), _) => None,
+        (ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Compressed(_), _) => None,
         // A copy of a document shares its parts.
         (ValueRef::Object(Object::Json(_)), Group::Json) => None,
         (ValueRef::Object(_), _) if is_replaced => return Before::Parts(SmallVec::new()),
         (ValueRef::Object(Object::List(list)), Group::List) if list.as_listpack().is_none() => {
             return of_list(command, args, at, list, encoding::limits(state).list).unwrap_or(Before::Whole);
         }
-        (ValueRef::Object(Object::Hash(hash)), Group::Hash) if hash.as_listpack().is_none() => {
+        (ValueRef::Object(Object::Hash(hash)), Group::Hash) if hash.packed().is_none() => {
             Some(Part::of_hash(hash, names(if matches!(command.edit, Edit::Pairs) { 2 } else { 1 })))
         }
         (ValueRef::Object(Object::Set(set)), Group::Set) if set.encoding() == "hashtable" => {

@@ -62,6 +62,11 @@ impl Policy {
     }
 }
 
+/// Whether the policy of database `db` evicts.
+pub(crate) fn evicts_in(state: &State, db: usize) -> bool {
+    Policy::of(state, db).is_some()
+}
+
 impl Scope {
     /// The scope of database `db`.
     #[inline]
@@ -176,7 +181,7 @@ impl Scope {
 }
 
 /// The memory that counts against `maxmemory` and is not about to be freed, in bytes.
-pub(super) fn node_bytes(state: &State) -> usize {
+pub(crate) fn node_bytes(state: &State) -> usize {
     state.usage.total().unwrap_or_else(|| {
         // In the other order, bytes that are freed in between would count as staying.
         let pending = state.lazyfree.pending_bytes();

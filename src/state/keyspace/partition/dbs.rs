@@ -128,6 +128,13 @@ impl Dbs {
         self.unweighed & counted != 0
     }
 
+    /// The numbers of the databases that may have changed since they were last weighed.
+    pub(crate) fn unweighed(&self) -> impl Iterator<Item = usize> + use<> {
+        let used = self.others.len() + 1;
+        let of_bit = move |first| first..if first == MAX_CACHES { used } else { used.min(first + 1) };
+        caches::members(self.unweighed).flat_map(of_bit)
+    }
+
     /// Tells `weighed` the numbers and the bytes of those in the set `counted` that may have changed since they were last weighed.
     pub(crate) fn weigh(&mut self, counted: u64, mut weighed: impl FnMut(usize, usize)) {
         let (wanted, count) = (counted & self.unweighed, self.count());

@@ -107,6 +107,10 @@ impl PartitionSet {
         self.0[usize::from(partition / 64)] |= 1 << (partition % 64);
     }
 
+    pub(crate) fn remove(&mut self, partition: u8) {
+        self.0[usize::from(partition) / 64] &= !(1 << (partition % 64));
+    }
+
     /// Whether the set contains `partition`.
     pub fn contains(&self, partition: u8) -> bool {
         self.0[usize::from(partition / 64)] & 1 << (partition % 64) != 0

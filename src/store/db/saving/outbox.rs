@@ -5,6 +5,7 @@
 
 use super::{Db, STEP_BYTES};
 use crate::memory::{self, For, aside};
+use crate::store::compression::Frame;
 use crate::store::entry::ValueRef;
 use crate::store::extra::{Extra, ExtraCounts};
 use crate::store::long::Long;
@@ -73,6 +74,7 @@ pub(super) enum Frozen {
         text: Arc<Long>,
         is_held: bool,
     },
+    Compressed(Arc<Frame>),
     Object(Object),
 }
 
@@ -100,6 +102,7 @@ impl Piece {
             Piece::Frozen { head, value: Frozen::Text { text, is_held: true }, .. } => {
                 head.len() + text.len()
             }
+            Piece::Frozen { head, value: Frozen::Compressed(frame), .. } => head.len() + frame.size(),
             Piece::Frozen { head, .. } => head.len(),
             Piece::Large(_) => 0,
         }
@@ -183,6 +186,7 @@ impl Outbox {
                 out.append(head);
                 let value = match value {
                     Frozen::Text { text, .. } => ValueRef::Shared(text),
+                    Frozen::Compressed(frame) => ValueRef::Compressed(frame.view()),
                     Frozen::Object(object) => ValueRef::Object(object),
                 };
                 record.write(value, out.len() + STEP_BYTES, out)

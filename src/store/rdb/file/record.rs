@@ -118,6 +118,12 @@ impl Record {
             let is_complete = match value {
                 ValueRef::Inline(text) => self.string.write(text, writer),
                 ValueRef::Shared(text) => self.string.write(text, writer),
+                ValueRef::Compressed(text) => {
+                    // In one go, as each step would decompress all of it.
+                    let plain = text.plain();
+                    while !self.string.write(&plain, writer) {}
+                    true
+                }
                 ValueRef::Int(number) => {
                     self.string.write(itoa::Buffer::new().format(number).as_bytes(), writer)
                 }
@@ -228,6 +234,10 @@ impl Record {
             }
             Object::Hash(hash) if let Some(listpack) = hash.as_listpack() => {
                 writer.string(listpack.as_bytes())
+            }
+            Object::Hash(hash) if let Some(listpack) = hash.packed() => {
+                writer.length(hash.len());
+                listpack.iter().for_each(|text| rdb::write_element(text, writer));
             }
             Object::ZSet(zset) if let Some(listpack) = zset.to_listpack() => {
                 writer.string(listpack.as_bytes())

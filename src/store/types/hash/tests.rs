@@ -57,6 +57,33 @@ fn becomes_a_table_where_redis_does() {
 }
 
 #[test]
+fn a_few_fields_with_a_long_text_stay_packed_and_are_dumped_as_a_table() {
+    use crate::store::entry::ValueRef;
+    use crate::store::rdb;
+    use crate::store::value::Object;
+    let mut hash = numbered(7, DEFAULT);
+    assert!(hash.set(b"context", &[b'v'; 500], DEFAULT));
+    assert!(hash.packed().is_some() && hash.as_listpack().is_none());
+    let mut table = hash.clone();
+    table.make_table();
+    let [packed, table] = [hash.clone(), table].map(|hash| rdb::dump(ValueRef::Object(&Object::Hash(hash))));
+    assert_eq!((packed[0], packed.len()), (table[0], table.len()));
+    for _ in 0..100 {
+        assert!(!hash.set(b"context", &[b'w'; 7000], DEFAULT));
+    }
+    assert!(hash.remove(b"context"));
+    assert_eq!((hash.encoding(), hash.packed().is_some()), ("hashtable", true));
+
+    let (mut long, mut many) = (hash.clone(), hash);
+    assert!(long.set(b"context", &[b'v'; MAX_PACKED_TABLE_BYTES], DEFAULT));
+    assert_eq!((long.len(), long.packed().is_none()), (8, true));
+    while many.packed().is_some() {
+        assert!(many.set(many.len().to_string().as_bytes(), b"", DEFAULT));
+    }
+    assert_eq!(many.len(), MAX_PACKED_TABLE_FIELDS + 1);
+}
+
+#[test]
 fn fields_set_at_once_are_as_if_set_one_by_one() {
     let mut rng = fastrand::Rng::with_seed(11);
     for round in 0..600 {

@@ -1,0 +1,357 @@
+//! Compression of strings, as a matter of this node alone: which databases use it, and how it shares their memory.
+//!
+//! Each partition decides which of its strings are compressed (`store/db/compression.rs`). It is asked to whenever its memory is
+//! counted, so a request, a replica or a catch-up is never charged for the plain size. Each database has a dictionary of its own
+//! (`compression/codec.rs`), so the size of one cache's values tells nothing about another's.
+
+mod codec;
+mod learning;
+
+use super::caches::bit;
+use super::keyspace::evict::{self, Room, Scope};
+use super::keyspace::partition::Partition;
+use super::sync::read_mostly::ReadMostly;
+use super::{State, unix_ms};
+use crate::config::cache::MAX_CACHES;
+use crate::config::id;
+use crate::memory;
+use crate::ordered::VecMap;
+use crate::process::uptime_ns;
+use crate::store::db::{Compressor, Savings};
+use crate::store::entry::Entry;
+use codec::{Codec, Counts};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The plain bytes of one step of a sweep, which takes a fraction of a millisecond.
+const STEP_BYTES: usize = 32 << 10;
+/// The first step is longer, so that it finishes a table that one change has just filled, as after a flush or in a full sync.
+const FIRST_STEP_BYTES: usize = 512 << 10;
+/// The hot strings of a database may take its memory limit, divided by this.
+const HOT_DIVISOR: usize = 16;
+/// How full a cache may be, in percent, for strings to become plain: without need, because they are hot, and because they are hot
+/// where eviction makes room. A cache that evicts is always about full.
+const AMPLE_PERCENT: usize = 75;
+const HOT_PERCENT: usize = 95;
+const HOT_EVICTING_PERCENT: usize = 101;
+/// How long a request compresses to make room. If that has freed less than so many bytes, it had better evict.
+const ROOM_TIMEOUT_NS: u64 = 500_000;
+const MIN_GAIN_BYTES: usize = 4 << 10;
+
+/// The compression of a node.
+pub(crate) struct Compression {
+    /// The set of databases that compress.
+    on: AtomicU64,
+    /// Whether any has since the start. Strings stay compressed while there is no room for more.
+    has_been_on: AtomicBool,
+    codecs: ReadMostly<VecMap<usize, Arc<Codec>>>,
+}
+
+/// What a partition keeps for compression.
+#[derive(Default)]
+pub(super) struct InPartition {
+    /// The partition's number; `None` for a scratch copy, which compresses nothing.
+    pub(super) number: Option<u8>,
+    by_db: VecMap<usize, InDatabase>,
+}
+
+/// What it keeps for one database, whatever is swapped into that.
+#[derive(Clone, Copy, Default)]
+struct InDatabase {
+    /// What it has added to the node's sums.
+    counted: Counts,
+    /// The cursor of the scan that makes its strings plain once compression is off.
+    cursor: u64,
+}
+
+impl Compression {
+    pub(crate) fn new(workers: usize) -> Compression {
+        Compression {
+            on: AtomicU64::new(0),
+            has_been_on: AtomicBool::new(false),
+            codecs: ReadMostly::new(workers),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_been_on(&self) -> bool {
+        self.has_been_on.load(Relaxed)
+    }
+
+    fn is_on(&self, db: usize) -> bool {
+        self.on.load(Relaxed) & bit(db) != 0
+    }
+
+    fn codec(&self, db: usize) -> Arc<Codec> {
+        let known = self.codecs.read().get(&db).cloned();
+        known.unwrap_or_else(|| {
+            Arc::clone(self.codecs.write().entry(db).or_insert_with(|| Arc::new(Codec::new())))
+        })
+    }
+
+    /// Drops what was learnt from database `db`, which is being flushed or swapped.
+    pub(crate) fn forget(&self, db: usize) {
+        if let Some(codec) = self.codecs.read().get(&db) {
+            codec.forget();
+        }
+    }
+
+    /// What is saved in database `db` or in all, copies included.
+    pub(crate) fn savings(&self, db: Option<usize>) -> Savings {
+        let codecs = self.codecs.read();
+        let each = codecs
+            .iter()
+            .filter(|(own, _)| db.is_none_or(|db| db == **own))
+            .map(|(_, codec)| codec.savings());
+        each.fold(Savings::default(), |sum, more| Savings {
+            keys: sum.keys + more.keys,
+            bytes: sum.bytes + more.bytes,
+        })
+    }
+}
+
+/// What a step has achieved in a partition.
+struct Progress {
+    freed: usize,
+    is_finished: bool,
+}
+
+/// Compresses in one database of one partition.
+struct Site<'a> {
+    state: &'a State,
+    codec: Arc<Codec>,
+    partition: u8,
+    db: usize,
+}
+
+impl Compressor for Site<'_> {
+    fn compress(&self, entry: &mut Entry, is_new: bool) {
+        self.codec.compress(entry, is_new);
+    }
+
+    fn admits_hot(&self, bytes: usize) -> bool {
+        let (state, scope) = (self.state, Scope::of(self.state, self.db));
+        let limit = Some(scope.limit(state)).filter(|limit| *limit != 0).unwrap_or_else(memory::system_limit);
+        // This counts the partition's own twice, but also those that the present request has added.
+        if self.codec.hot_bytes() + bytes > limit / HOT_DIVISOR {
+            return false;
+        }
+        if state.evicts_for_plain(self.db) {
+            return true;
+        }
+        let has_room = state.is_within(self.db, HOT_PERCENT);
+        if has_room {
+            // They are compressed again before a write is refused.
+            self.codec.unfinished.lock().insert(self.partition);
+        }
+        has_room
+    }
+
+    fn now_ms(&self) -> i64 {
+        unix_ms()
+    }
+}
+
+impl State {
+    /// Takes over `compression` and the caches' settings.
+    pub(crate) fn configure_compression(&self) {
+        self.compress_in(self.config.compressing());
+    }
+
+    /// Has exactly this set of databases compress.
+    pub(crate) fn compress_in(&self, on: u64) {
+        if on != 0 && !self.compression.has_been_on.swap(true, Relaxed) {
+            self.usage.count_all();
+        }
+        let turned_on = on & !self.compression.on.swap(on, Relaxed);
+        // Databases from `MAX_CACHES` on share a bit. They get their codecs when they are next written.
+        let known = Vec::from_iter(self.compression.codecs.read().keys().copied());
+        for db in
+            (0..self.keyspace.databases().min(MAX_CACHES)).chain(known).filter(|db| turned_on & bit(*db) != 0)
+        {
+            self.compression.codec(db).begin_sweep();
+        }
+    }
+
+    fn site(&self, partition: u8, db: usize) -> Site<'_> {
+        Site { state: self, codec: self.compression.codec(db), partition, db }
+    }
+
+    /// Whether database `db` has used at most so many `percent` of its limit, and the node has memory.
+    fn is_within(&self, db: usize, percent: usize) -> bool {
+        let scope = Scope::of(self, db);
+        let fits = |used: usize, limit: usize, percent: usize| limit == 0 || used <= limit / 100 * percent;
+        fits(scope.used(self), scope.limit(self), percent)
+            && fits(evict::node_bytes(self), self.config.size(id::MAXMEMORY), HOT_EVICTING_PERCENT)
+            && !memory::is_short()
+    }
+
+    /// Whether database `db` is far enough from all its limits that strings may be plain without need.
+    pub(crate) fn has_room_for_plain(&self, db: usize) -> bool {
+        self.is_within(db, AMPLE_PERCENT) && memory::used() <= memory::system_limit() / 2
+    }
+
+    /// Whether eviction keeps making room in database `db`. A string that is used is then worth the few cold ones that it displaces.
+    fn evicts_for_plain(&self, db: usize) -> bool {
+        evict::evicts_in(self, db)
+            && !evict::has_no_room(self, db)
+            && self.is_within(db, HOT_EVICTING_PERCENT)
+    }
+
+    /// Drops the dictionaries and samples that no string needs. Call this every second.
+    pub(crate) fn forget_unused_dictionaries(&self) {
+        if self.compression.has_been_on() {
+            self.usage.collect();
+            for (db, codec) in self.compression.codecs.read().iter() {
+                codec.forget_if_unused(self.compression.is_on(*db) && self.usage.of(*db) != 0);
+            }
+        }
+    }
+
+    /// Compresses what has been written to `partition`, and counts what that saves.
+    pub(super) fn compress_changes(&self, partition: &mut Partition) {
+        let Partition {
+            dbs, compression: InPartition { number: Some(number), by_db }, is_paused: false, ..
+        } = partition
+        else {
+            return;
+        };
+        for db in dbs.unweighed() {
+            let table = &mut dbs[db];
+            if self.compression.is_on(db) {
+                let site = self.site(*number, db);
+                if table.follow_sweep(site.codec.sweep()) && !table.sweep(FIRST_STEP_BYTES, &site) {
+                    site.codec.unfinished.lock().insert(*number);
+                }
+                table.compress_written(&site);
+            } else {
+                table.stop_compressing();
+            }
+            let now = Counts { savings: table.savings(), hot_bytes: table.hot_bytes() };
+            if now != by_db.get(&db).map_or_else(Counts::default, |own| own.counted) {
+                let before = std::mem::replace(&mut by_db.entry(db).or_default().counted, now);
+                self.compression.codec(db).count(before, now);
+            }
+        }
+    }
+
+    /// Counts a read of the compressed string with key hash `h`.
+    pub(crate) fn note_compressed_read(&self, number: u8, partition: &mut Partition, db: usize, h: u32) {
+        if self.compression.is_on(db) {
+            partition.dbs[db].note_compressed_read(h, &self.site(number, db));
+        } else if self.evicts_for_plain(db) {
+            // A full cache would never have the room to unpack it in the background.
+            partition.dbs[db].decompress(h);
+        }
+    }
+
+    /// Compresses an `entry` that is being loaded into database `db`. This may block.
+    pub(crate) fn compress_loaded(&self, db: usize, entry: &mut Entry) {
+        if self.compression.is_on(db) && entry.compressible().is_some() {
+            let codec = self.compression.codec(db);
+            codec.wait_for_first_dictionary();
+            codec.compress(entry, true);
+        }
+    }
+
+    /// Takes a step of housekeeping in the partition with this `number`; returns whether there is more to do. Without `may_sweep`, it
+    /// only compresses strings that have cooled down.
+    pub(crate) fn tend_compression(&self, number: u8, may_sweep: bool) -> bool {
+        let Some(mut partition) = self.keyspace.glance(number).filter(|it| !it.is_paused) else {
+            return false;
+        };
+        let mut has_more = false;
+        for db in 0..partition.dbs.used().count() {
+            if self.compression.is_on(db) && !partition.dbs[db].is_empty() {
+                let (site, table) = (self.site(number, db), &mut partition.dbs[db]);
+                table.follow_sweep(site.codec.sweep());
+                table.cool_down(false, &site);
+                has_more |= may_sweep && !table.sweep(STEP_BYTES, &site);
+            } else if may_sweep && partition.dbs[db].savings().keys > 0 && self.has_room_for_plain(db) {
+                let Partition { dbs, compression, .. } = &mut *partition;
+                let InDatabase { cursor, .. } = compression.by_db.entry(db).or_default();
+                *cursor = dbs[db].decompress_some(*cursor, STEP_BYTES);
+                has_more = true;
+            }
+        }
+        self.count_memory(&mut partition);
+        has_more
+    }
+
+    /// The databases of `scope` in which compression may free memory now or in a moment.
+    fn may_gain(&self, scope: Scope) -> Vec<(usize, Arc<Codec>)> {
+        let may_gain = |(db, codec): &(&usize, &Arc<Codec>)| {
+            self.compression.is_on(**db)
+                && Scope::of(self, **db) == scope
+                && (!codec.unfinished.lock().is_empty() || codec.awaits_first_dictionary())
+        };
+        self.compression
+            .codecs
+            .read()
+            .iter()
+            .filter(may_gain)
+            .map(|(db, codec)| (*db, Arc::clone(codec)))
+            .collect()
+    }
+
+    /// Whether [`State::compress_for_room`] may free memory.
+    #[inline]
+    pub(crate) fn may_compress_more(&self, scope: Scope) -> bool {
+        self.compression.has_been_on() && !self.may_gain(scope).is_empty()
+    }
+
+    /// Compresses what has been left for later, while `scope` has an `excess`. `None` if that is not enough, so that keys must be evicted
+    /// or writes refused. The caller must not hold a partition.
+    pub(crate) fn compress_for_room(&self, scope: Scope, excess: impl Fn() -> usize) -> Option<Room> {
+        let (began_ns, evicts, mut gained) = (uptime_ns(), scope.evicts(self), 0);
+        let mut is_waiting = false;
+        for (db, codec) in self.may_gain(scope) {
+            let unfinished = *codec.unfinished.lock();
+            for number in unfinished.iter() {
+                loop {
+                    if excess() == 0 {
+                        return Some(Room::Made);
+                    }
+                    if uptime_ns() - began_ns >= ROOM_TIMEOUT_NS {
+                        return (!evicts || gained >= MIN_GAIN_BYTES).then_some(Room::Wanted);
+                    }
+                    let Some(Progress { freed, is_finished }) = self.finish_step(number, db) else {
+                        is_waiting |= !evicts;
+                        break;
+                    };
+                    gained += freed;
+                    if is_finished {
+                        break;
+                    }
+                }
+            }
+            is_waiting |= codec.awaits_first_dictionary();
+        }
+        is_waiting.then_some(Room::Wanted)
+    }
+
+    /// Compresses more in an unfinished partition; `None` if it is in use.
+    fn finish_step(&self, number: u8, db: usize) -> Option<Progress> {
+        let mut partition = self.keyspace.glance(number).filter(|partition| !partition.is_paused)?;
+        let site = self.site(number, db);
+        if partition.dbs[db].is_empty() {
+            site.codec.unfinished.lock().remove(number);
+            return Some(Progress { freed: 0, is_finished: true });
+        }
+        let (table, sweep) = (&mut partition.dbs[db], site.codec.sweep());
+        table.follow_sweep(sweep);
+        let before = table.savings().bytes;
+        let is_finished = table.sweep(STEP_BYTES, &site);
+        if is_finished {
+            table.cool_down(true, &site);
+            let mut unfinished = site.codec.unfinished.lock();
+            if site.codec.sweep() == sweep {
+                unfinished.remove(number);
+            }
+        }
+        let freed = table.savings().bytes.saturating_sub(before);
+        self.count_memory(&mut partition);
+        Some(Progress { freed, is_finished })
+    }
+}

@@ -1,0 +1,166 @@
+//! The dictionary of one database on this node, and what else its partitions have in common.
+
+use super::learning::{Learning, Samples};
+use crate::state::keyspace::partition::PartitionSet;
+use crate::store::compression::{Encoder, Frame};
+use crate::store::db::Savings;
+use crate::store::entry::{Entry, ValueRef};
+use parking_lot::{Condvar, Mutex};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// A dictionary that no string uses is kept for so many seconds. Strings that live for moments would otherwise have it trained
+/// again and again.
+const UNUSED_TIMEOUT_S: u32 = 3;
+
+/// Numbers the sweeps of all databases, as these may be swapped.
+static SWEEPS: AtomicU64 = AtomicU64::new(0);
+
+/// Compresses the strings of one database.
+pub(super) struct Codec {
+    model: Mutex<Model>,
+    has_trained: Condvar,
+    /// The number of the latest sweep.
+    sweep: AtomicU64,
+    /// The partitions in which more may be compressed: they are being swept, or have hot strings.
+    pub(super) unfinished: Mutex<PartitionSet>,
+    /// The [`Savings`] of all partitions.
+    keys: AtomicUsize,
+    saved_bytes: AtomicUsize,
+    /// The memory of their hot strings.
+    hot_bytes: AtomicUsize,
+}
+
+/// What a partition adds to the sums of a codec.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) savings: Savings,
+    pub(super) hot_bytes: usize,
+}
+
+/// The dictionary, and the samples for the next one. Both contain pieces of users' strings.
+#[derive(Default)]
+struct Model {
+    encoder: Arc<Encoder>,
+    learning: Learning,
+    unused_s: u32,
+}
+
+impl Codec {
+    pub(super) fn new() -> Codec {
+        Codec {
+            model: Mutex::default(),
+            has_trained: Condvar::new(),
+            sweep: AtomicU64::new(SWEEPS.fetch_add(1, Relaxed)),
+            unfinished: Mutex::new(PartitionSet::ALL),
+            keys: AtomicUsize::new(0),
+            saved_bytes: AtomicUsize::new(0),
+            hot_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn sweep(&self) -> u64 {
+        self.sweep.load(Relaxed)
+    }
+
+    pub(super) fn begin_sweep(&self) {
+        let mut unfinished = self.unfinished.lock();
+        self.sweep.store(SWEEPS.fetch_add(1, Relaxed), Relaxed);
+        *unfinished = PartitionSet::ALL;
+    }
+
+    /// See [`Compressor::compress`](crate::store::db::Compressor::compress).
+    pub(super) fn compress(self: &Arc<Self>, entry: &mut Entry, is_new: bool) {
+        let encoder = Arc::clone(&self.model.lock().encoder);
+        let plain = match entry.value() {
+            ValueRef::Compressed(text) if !text.is_made_by(&encoder) => Cow::Owned(text.plain()),
+            _ if let Some(plain) = entry.compressible() => Cow::Borrowed(plain),
+            _ => return,
+        };
+        let frame = Frame::of(&plain, &encoder);
+        if is_new {
+            let mut model = self.model.lock();
+            let samples = model.learning.note(&plain, frame.as_ref().map_or(plain.len(), Frame::size));
+            if let Some(samples) = samples {
+                let present = Arc::clone(&model.encoder);
+                drop(model);
+                self.train(samples, present);
+            }
+        }
+        if let Some(frame) = frame {
+            entry.compress(frame);
+        }
+    }
+
+    /// Has another thread look for a better encoder than the `present` one.
+    fn train(self: &Arc<Self>, samples: Samples, present: Arc<Encoder>) {
+        /// Many databases must not take all cores at once.
+        static TURN: Mutex<()> = Mutex::new(());
+        let (codec, replaced) = (Arc::clone(self), Arc::clone(&present));
+        let work = move || {
+            let _turn = TURN.lock();
+            codec.end_training(&replaced, samples.improve_on(&replaced));
+            crate::memory::report();
+        };
+        if let Err(error) = std::thread::Builder::new().name("dictionary".into()).spawn(work) {
+            tracing::warn!("cannot start a thread to train a dictionary: {error}");
+            self.end_training(&present, None);
+        }
+    }
+
+    fn end_training(&self, replaced: &Arc<Encoder>, better: Option<Encoder>) {
+        let mut model = self.model.lock();
+        // Otherwise the samples are from before a flush.
+        if Arc::ptr_eq(&model.encoder, replaced) {
+            model.learning.end_training();
+            if let Some(better) = better {
+                model.encoder = Arc::new(better);
+                self.begin_sweep();
+            }
+        }
+        self.has_trained.notify_all();
+    }
+
+    pub(super) fn awaits_first_dictionary(&self) -> bool {
+        self.model.lock().learning.awaits_first()
+    }
+
+    /// Blocks the thread while the first dictionary is being trained.
+    pub(super) fn wait_for_first_dictionary(&self) {
+        self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.awaits_first());
+    }
+
+    /// Drops the dictionary and the samples, which are users' data. Strings that are left keep their dictionaries.
+    pub(super) fn forget(&self) {
+        *self.model.lock() = Model::default();
+    }
+
+    /// Drops the dictionary if no string has used it for a while. Samples stay if they `are_wanted`: short strings shrink only with
+    /// a dictionary, and may come slowly. Call this every second.
+    pub(super) fn forget_if_unused(&self, are_wanted: bool) {
+        let mut model = self.model.lock();
+        let has_strings = self.keys.load(Relaxed) + self.hot_bytes() != 0;
+        let is_used = has_strings || (are_wanted && !model.encoder.is_trained());
+        model.unused_s = if is_used { 0 } else { model.unused_s + 1 };
+        if model.unused_s == UNUSED_TIMEOUT_S {
+            *model = Model::default();
+        }
+    }
+
+    /// Replaces what a partition has added `before` by what it has `now`.
+    pub(super) fn count(&self, before: Counts, now: Counts) {
+        self.keys.fetch_add(now.savings.keys.wrapping_sub(before.savings.keys), Relaxed);
+        self.saved_bytes.fetch_add(now.savings.bytes.wrapping_sub(before.savings.bytes), Relaxed);
+        self.hot_bytes.fetch_add(now.hot_bytes.wrapping_sub(before.hot_bytes), Relaxed);
+    }
+
+    pub(super) fn hot_bytes(&self) -> usize {
+        self.hot_bytes.load(Relaxed)
+    }
+
+    pub(super) fn savings(&self) -> Savings {
+        Savings { keys: self.keys.load(Relaxed), bytes: self.saved_bytes.load(Relaxed) }
+    }
+}
