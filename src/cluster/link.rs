@@ -94,6 +94,10 @@ const ROUNDS: usize = 16;
 const TURN_BYTES: usize = 64 << 10;
 const MAX_STEP_BYTES: usize = 4 << 10;
 
+/// A relayed link ends after so much silence at most. The relay confirms all that it is sent, so nothing else shows a cut behind it. And
+/// a request must not arrive after a long outage, as its client may have written newer values by then.
+const RELAYED_SILENCE: Duration = Duration::from_secs(3);
+
 /// Receives the peer's requests and messages, in batches: those of one read.
 pub trait Handler {
     /// Shows the kinds and payloads of the next frames, before they are handled.
@@ -525,7 +529,9 @@ impl Link {
             self.quiet = if lives { Duration::ZERO } else { self.quiet + limits.ping };
             let unconfirmed = if lives { Duration::ZERO } else { self.stream.unconfirmed_for() };
             let is_cut = self.cut.is_cut(unconfirmed, Instant::now());
-            if self.quiet.checked_sub(limits.silence).is_some_and(|overdue| !handler.excuses(overdue))
+            let is_relayed = *self.route.borrow() == Route::Relayed;
+            let silence = if is_relayed { limits.silence.min(RELAYED_SILENCE) } else { limits.silence };
+            if self.quiet.checked_sub(silence).is_some_and(|overdue| !handler.excuses(overdue))
                 || (self.quiet >= cut::TIMEOUT && (is_cut || handler.is_replaced(self.peer())))
             {
                 return Poll::Ready(());

@@ -479,6 +479,16 @@ fn a_peer_that_stands_still_ends_the_link() {
     });
 }
 
+#[test]
+fn a_relayed_link_does_not_wait_long_for_a_silent_peer() {
+    run(async {
+        let (_behind_a_cut, mut listening) = connection().await;
+        listening.is_relayed = true;
+        let link = Link::new(listening, Limits { silence: Duration::MAX, ..Limits::default() });
+        assert!(matches!(*link.run(|_, _| {}).await, LinkError::Silent));
+    });
+}
+
 /// A peer that sent a single frame for longer than the silence limit heard nothing in the meantime, and ended
 /// the link.
 #[test]

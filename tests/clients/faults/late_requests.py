@@ -15,6 +15,10 @@ from workloads import KEYS, eventually
 
 # Longer than it takes to be cut off.
 FROZEN_S = 7
+# Longer than a node without a lease keeps the requests of clients that have hung up.
+UNLEASED_S = 3
+# Soon after this time, Linux sends a packet for the sixth time. It then arrives before any news of its node.
+RESENDING_S = 6.15
 WRITES = {
     "set": (6379, "SET {0} older"),
     "mset": (6379, "MSET {0} older {0}:b older"),
@@ -68,8 +72,7 @@ class LateRequests(unittest.TestCase):
     def test_a_frozen_node(self):
         self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S, reconnects=True)
 
-    @unittest.skipIf(os.environ.get("AGAINST"), "only Shoal holds requests for other nodes")
-    def test_requests_that_a_cut_off_node_holds(self):
+    def cut_off(self, has_rerouted, has_lasted):
         eventually(self.servers.is_whole, "the cluster is whole")
         other = self.servers.bystander("balanced", 1)
         keys = []
@@ -82,14 +85,32 @@ class LateRequests(unittest.TestCase):
                     with socket.create_connection((host(2), port), stage.PATIENCE_S) as client:
                         client.sendall(f"{request.format(key)}\r\n".encode())
 
-        with self.servers.cut(2):
-            write_and_give_up("leased")
-            eventually(lambda: "NO LEASE" in ask(2, 6379, "CLUSTER", "STATUS"), "its lease ends")
-            write_and_give_up("unleased")
-            other.mset(dict.fromkeys(keys, "newer"))
-            eventually(lambda: self.servers.has_noticed_silence(2), "it is cut off")
+        with self.servers.cut(2, 3):
+            eventually(has_rerouted, "the links go through the third node")
+            with self.servers.cut(2, 1):
+                cut_at = time.monotonic()
+                write_and_give_up("leased")
+                eventually(lambda: "NO LEASE" in ask(2, 6379, "CLUSTER", "STATUS"), "its lease ends")
+                unleased_at = time.monotonic()
+                write_and_give_up("unleased")
+                other.mset(dict.fromkeys(keys, "newer"))
+                eventually(lambda: has_lasted(cut_at, unleased_at), "the cut has lasted")
         eventually(self.servers.is_whole, "the cluster is whole again")
-        self.assertEqual([key for key in keys if other.get(key) != b"newer"], [])
+        eventually(lambda: not self.servers.has_unsent_bytes(2), "its closed connections have sent all")
+        self.assertEqual({key: value for key in keys if (value := other.get(key)) != b"newer"}, {})
+
+    @unittest.skipIf(os.environ.get("AGAINST"), "only Shoal holds requests for other nodes")
+    def test_requests_that_a_cut_off_node_holds(self):
+        self.cut_off(lambda: True, lambda *_: self.servers.has_noticed_silence(2))
+
+    @unittest.skipIf(os.environ.get("AGAINST"), "only Shoal holds requests for other nodes")
+    def test_requests_on_their_way_through_a_third_node(self):
+        self.cut_off(
+            lambda: "only through another node" in ask(2, 6379, "CLUSTER", "STATUS"),
+            lambda cut_at, unleased_at: (
+                time.monotonic() > max(cut_at + RESENDING_S, unleased_at + UNLEASED_S)
+            ),
+        )
 
 
 if __name__ == "__main__":

@@ -118,18 +118,23 @@ class Shoal(Machines):
         return haproxy.is_whole() and servers_up() == 2 * len(NODES)
 
     @contextmanager
-    def cut(self, number):
-        """Drops what the other nodes get from this one. Clients still reach it."""
-        others = [f"netns exec cache{other} nft" for other in NODES if other != number]
-        for nft in others:
-            haproxy.ip(f"{nft} add table ip cut")
-            haproxy.ip(f"{nft} add chain ip cut input {{ type filter hook input priority 0 ; }}")
-            haproxy.ip(f"{nft} add rule ip cut input ip saddr {host(number)} drop")
+    def cut(self, number, other):
+        """Drops what the `other` node gets from this one."""
+        nft = f"netns exec cache{other} nft"
+        haproxy.ip(f"{nft} add table ip cut")
+        haproxy.ip(f"{nft} add chain ip cut input {{ type filter hook input priority 0 ; }}")
+        haproxy.ip(f"{nft} add rule ip cut input ip saddr {host(number)} drop")
         try:
             yield
         finally:
-            for nft in others:
-                haproxy.ip(f"{nft} delete table ip cut")
+            haproxy.ip(f"{nft} delete table ip cut")
+
+    def has_unsent_bytes(self, number):
+        """Whether the kernel of a machine still sends for a connection that was closed."""
+        closed = ["ip", "netns", "exec", f"cache{number}", "ss", "-Htn", "state", "fin-wait-1"]
+        sockets = subprocess.run(closed, capture_output=True, check=True).stdout.splitlines()
+        # The end of a connection counts as one byte.
+        return any(int(line.split()[1]) > 1 for line in sockets)
 
     def has_noticed_silence(self, number):
         ping = ["ip", "netns", "exec", f"cache{number}", "redis-cli", "-h", host(number), "ping"]
