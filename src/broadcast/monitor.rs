@@ -33,6 +33,10 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(100);
 const FRAME_BYTES: usize = 64 << 10;
 /// A node with more bytes of unsent lines ends the link.
 const MAX_BACKLOG_BYTES: usize = 32 << 20;
+/// A gateway with more bytes of lines drops them. They travel as one answer, which a member copies several times.
+const MAX_KEPT_BYTES: usize = 4 << 20;
+/// So many gateways are remembered, in case those that have gone come back.
+const MAX_KNOWN: usize = 4096;
 /// What a gateway answers in place of lines if it has dropped some.
 const OVERFLOWED: &[u8] = b"-";
 
@@ -144,7 +148,7 @@ impl Watcher {
         let mut answers = ask().await;
         self.tried.increase();
         self.answered.wait_for(|answered| answered == 1).await;
-        // The gateways of the last round, and whether each has answered.
+        // The gateways so far, and whether each has answered in the last round.
         let mut known = VecMap::<String, bool>::new();
         loop {
             let mut before = std::mem::take(&mut known);
@@ -162,7 +166,7 @@ impl Watcher {
             let gone = Silence::Unreachable("it has stopped, or its link has ended".into());
             for (name, has_answered) in before {
                 self.note_change(&name, Some(has_answered), lost.as_ref().or(Some(&gone)));
-                known.extend(lost.is_some().then_some((name, false)));
+                known.extend((known.len() < MAX_KNOWN).then_some((name, false)));
             }
             sleep(FETCH_INTERVAL).await;
             answers = ask().await;
@@ -196,7 +200,8 @@ pub(super) fn lines_for(state: &Arc<State>, watcher: u64) -> Vec<u8> {
         spawn_local(end_when_unasked(Arc::clone(state), watcher, Arc::clone(&client)));
         (client, 0)
     });
-    if !client.has_flag(client_flag::MONITOR) {
+    if !client.has_flag(client_flag::MONITOR) || client.inbox_bytes() > MAX_KEPT_BYTES {
+        state.monitors.remove(client);
         all.remove(&watcher);
         return OVERFLOWED.into();
     }
@@ -217,7 +222,7 @@ async fn end_when_unasked(state: Arc<State>, watcher: u64, client: Arc<ClientSha
         let mut all = watchers.lock();
         let Some((_, asked_ns)) = all.get(&watcher).filter(|(own, _)| own.id == client.id) else { return };
         let is_unasked = cluster.now_ns().saturating_sub(*asked_ns) > limit_ns;
-        if is_unasked || client.is_closed() || client.inbox_bytes() > MAX_BACKLOG_BYTES {
+        if is_unasked || client.is_closed() || client.inbox_bytes() > MAX_KEPT_BYTES {
             state.monitors.remove(&client);
         }
         if is_unasked {

@@ -312,7 +312,7 @@ fn script_flush(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     flush(cx.state);
     let cluster = &cx.state.cluster;
-    if !cluster.is_gateway() && cluster.gateway_count() > 0 {
+    if !cluster.is_gateway() && cluster.gateways.knows_any() {
         // The only gateway that runs the request itself is its client's, unless that has passed a transaction on.
         let has_run_at = if report::is_nested(cx.client) { 0 } else { cx.client.author.node };
         let value = format!("{has_run_at:x} {:x}", fastrand::u64(..));

@@ -6,7 +6,7 @@
 use super::{Stop, commands};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
-use crate::engine::table::command::{Command, Group, flag};
+use crate::engine::table::command::{Command, Group, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::engine::{place, reply};
@@ -24,8 +24,6 @@ const ARGUMENT_BYTES: usize = 96;
 const MONITOR_COPIES: usize = 8;
 /// The coordinator of a distributed transaction has a key so many more times: in its plan, its locks, its copies and their messages.
 const COORDINATED_KEY_COPIES: usize = 8;
-/// The copies of a key up to this length are left to the reserve.
-const SHORT_KEY_BYTES: usize = 1 << 10;
 /// What a connection may say about itself while memory is short.
 const MAX_NAME_BYTES: usize = 4 << 10;
 /// How long an import waits for memory that it has been refused, in ns.
@@ -197,14 +195,15 @@ fn cost(state: &State, command: &Command, args: Args) -> usize {
     args.extent() * (own + forwarded + monitored) + args.len() * ARGUMENT_BYTES
 }
 
-/// What the long keys of a command take beyond its [`cost`], if it may be part of a distributed transaction.
+/// What the keys of a command take beyond its [`cost`], if it may be part of a distributed transaction.
 fn cost_of_coordinating(command: &Command, args: Args, is_queued: bool) -> usize {
     let (mut keys, mut bytes) = (0, 0);
     spec::visit(command, args, &mut |at, _| {
         keys += 1;
-        bytes += args.get(at).map(<[u8]>::len).filter(|len| *len > SHORT_KEY_BYTES).unwrap_or(0);
+        bytes += args.get(at).map_or(0, <[u8]>::len);
     });
-    if keys > 1 || is_queued || command.flags.has(flag::SCRIPT) { bytes * COORDINATED_KEY_COPIES } else { 0 }
+    let is_atomic = keys > 1 && !matches!(command.spread, Spread::Keys(..));
+    if is_atomic || is_queued || command.flags.has(flag::SCRIPT) { bytes * COORDINATED_KEY_COPIES } else { 0 }
 }
 
 /// Whether a request stores one huge string, which needs no copy (`store/prepared.rs`).

@@ -172,6 +172,11 @@ impl Gateways {
         self.known.lock().values().filter(|known| known.is_present(now_ns) && known.profile.is_some()).count()
     }
 
+    /// Whether any runs, or may come back.
+    pub(crate) fn knows_any(&self) -> bool {
+        !self.known.lock().is_empty()
+    }
+
     /// Sends a `question` now. The result is its answer, or `None` if the link ends first.
     pub(crate) fn ask(
         &self,

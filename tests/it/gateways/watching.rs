@@ -1,24 +1,25 @@
 //! What administrators see at the nodes of the requests of gateways' clients.
 
 use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
 
 use super::{converse, figure, gateway, next};
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::disk::says;
-use crate::harness::text;
+use crate::harness::{eventually_within, text};
 
 fn name_of(gateway: &Server) -> String {
     format!("gateway@{}", gateway.resp_addr())
 }
 
-/// The sum over all nodes of the number that follows `prefix` in INFO.
-fn total(cluster: &Cluster, prefix: &str) -> u64 {
+/// The sum over these `nodes` of the number that follows `prefix` in INFO.
+fn total<'a>(nodes: impl IntoIterator<Item = &'a Server>, prefix: &str) -> u64 {
     let of = |node: &Server| {
         let info = text(&node.connect().line("INFO everything").expect("a reply"));
         let rest = info.lines().find_map(|line| line.strip_prefix(prefix))?;
         rest.split(',').next()?.parse::<u64>().ok()
     };
-    cluster.nodes.iter().filter_map(of).sum()
+    nodes.into_iter().filter_map(of).sum()
 }
 
 #[test]
@@ -27,7 +28,7 @@ fn the_nodes_count_each_request_once_also_if_its_gateway_stops() {
     let mut gateway = gateway(&cluster, &[]);
     let mut client = gateway.connect();
     let prefixes = ["cmdstat_get:calls=", "keyspace_hits:", "keyspace_misses:", "errorstat_WRONGTYPE:count="];
-    let totals = || prefixes.map(|prefix| total(&cluster, prefix));
+    let totals = || prefixes.map(|prefix| total(&cluster.nodes, prefix));
     converse(&mut client, &[("SET key 1", "+OK"), ("GET key", "\"1\""), ("GET none", "nil")]);
     assert!(says(&mut client, "LPUSH key 1").starts_with("-WRONGTYPE"));
     cluster.await_that("they are counted", || totals() == [2, 1, 1, 1]);
@@ -49,11 +50,16 @@ fn counting_goes_on_whichever_node_hangs() {
     let cluster = Cluster::start(3);
     let gateway = gateway(&cluster, &[]);
     let mut client = gateway.connect();
-    for (round, node) in cluster.nodes.iter().enumerate() {
+    // A command of its own for each round, as a count may arrive twice.
+    for (node, command) in cluster.nodes.iter().zip(["echo", "ping", "select"]) {
         signal(node, "STOP");
-        assert_eq!(says(&mut client, "ECHO hello"), "\"hello\"");
+        assert!(!client.line(&format!("{command} 0")).expect("a reply").is_error());
+        let others = || cluster.nodes.iter().filter(|other| !std::ptr::eq(*other, node));
+        eventually_within(SETTLES, "another node counts it", || {
+            total(others(), &format!("cmdstat_{command}:calls=")) > 0
+        });
         signal(node, "CONT");
-        cluster.await_that("it is counted", || total(&cluster, "cmdstat_echo:calls=") > round as u64);
+        cluster.settle(3);
     }
 }
 
@@ -102,12 +108,41 @@ fn a_monitor_of_all_nodes_sees_gateways_and_their_silence() {
                 "{line:?}"
             );
         }
-        for (name_of_signal, news) in [("STOP", "+UNREACHABLE"), ("CONT", "+REACHED")] {
-            signal(&gateways[0], name_of_signal);
-            let news = format!("{news} node {name}");
-            assert!(
-                std::iter::repeat_with(|| next(&mut monitor)).take(1000).any(|line| line.starts_with(&news))
-            );
-        }
+        assert!(!client.call(&["EXISTS", &"k".repeat(5 << 20)]).expect("a reply").is_error());
+        await_news(&mut monitor, &format!("+UNREACHABLE node {name}"));
+        await_news(&mut monitor, &format!("+REACHED node {name}"));
+        signal(&gateways[0], "STOP");
+        await_news(&mut monitor, &format!("+UNREACHABLE node {name}"));
+        signal(&gateways[0], "CONT");
+        await_news(&mut monitor, &format!("+REACHED node {name}"));
+    }
+}
+
+#[track_caller]
+fn await_news(monitor: &mut Client, news: &str) {
+    assert!(
+        std::iter::repeat_with(|| next(monitor)).take(10_000).any(|line| line.starts_with(news)),
+        "{news}"
+    );
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_gateway_that_was_away_for_long_is_monitored_again_and_follows_a_flush_of_scripts() {
+        let cluster = Cluster::start(1);
+        let (gateway, node) = (gateway(&cluster, &[]), &cluster.nodes[0]);
+        let (mut client, mut admin, mut monitor) = (gateway.connect(), node.connect(), node.connect());
+        let digest = text(&client.line("SCRIPT LOAD return(1)").expect("a reply"));
+        cluster.await_that("it is known", || figure(node, "shoal_cluster_gateways") == 1);
+        assert_eq!(says(&mut monitor, "MONITOR EACH"), "+OK");
+        signal(&gateway, "STOP");
+        cluster.await_that("it counts no longer", || figure(node, "shoal_cluster_gateways") == 0);
+        assert_eq!(says(&mut admin, "SCRIPT FLUSH"), "+OK");
+        signal(&gateway, "CONT");
+        await_news(&mut monitor, &format!("+REACHED node {}", name_of(&gateway)));
+        cluster
+            .await_that("it has flushed", || says(&mut client, &format!("SCRIPT EXISTS {digest}")) == "[:0]");
     }
 }

@@ -412,6 +412,9 @@ mod long {
                     assert!(megabytes > 5 || !reply.is_error(), "{line}: {reply:.100}");
                 }
             }
+            let names = (0..megabytes << 10).map(|n| format!("{n:01000}"));
+            let words = Vec::from_iter(["SUNIONSTORE".to_string()].into_iter().chain(names));
+            client.call(&words).expect("a reply to as many bytes in shorter keys");
             cluster.nodes.iter().for_each(assert_sound);
         }
     }
