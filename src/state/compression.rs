@@ -9,7 +9,7 @@ mod learning;
 
 use super::caches::bit;
 use super::keyspace::evict::{self, Room, Scope};
-use super::keyspace::partition::Partition;
+use super::keyspace::partition::{Partition, PartitionSet};
 use super::sync::read_mostly::ReadMostly;
 use super::{State, unix_ms};
 use crate::config::cache::MAX_CACHES;
@@ -43,6 +43,8 @@ const MIN_GAIN_BYTES: usize = 4 << 10;
 pub(crate) struct Compression {
     /// The set of databases that compress.
     on: AtomicU64,
+    /// Those that did when this member last ran. They go on until it has its cluster's settings.
+    assumed: AtomicU64,
     /// Whether any has since the start. Strings stay compressed while there is no room for more.
     has_been_on: AtomicBool,
     codecs: ReadMostly<VecMap<usize, Arc<Codec>>>,
@@ -69,6 +71,7 @@ impl Compression {
     pub(crate) fn new(workers: usize) -> Compression {
         Compression {
             on: AtomicU64::new(0),
+            assumed: AtomicU64::new(0),
             has_been_on: AtomicBool::new(false),
             codecs: ReadMostly::new(workers),
         }
@@ -109,6 +112,11 @@ impl Compression {
             bytes: sum.bytes + more.bytes,
         })
     }
+}
+
+/// Whether a `partition` may have work in database `db`. A deleted key counts as hot until it has cooled down.
+fn is_tended(partition: &Partition, db: usize) -> bool {
+    !partition.dbs[db].is_empty() || partition.dbs[db].hot_bytes() != 0
 }
 
 /// What a step has achieved in a partition.
@@ -154,13 +162,15 @@ impl Compressor for Site<'_> {
 }
 
 impl State {
-    /// Takes over `compression` and the caches' settings.
-    pub(crate) fn configure_compression(&self) {
-        self.compress_in(self.config.compressing());
+    /// Has this set of `databases` compress, whatever the directives say.
+    pub(crate) fn assume_compression(&self, databases: u64) {
+        self.compression.assumed.store(databases, Relaxed);
+        self.configure_compression();
     }
 
-    /// Has exactly this set of databases compress.
-    pub(crate) fn compress_in(&self, on: u64) {
+    /// Takes over `compression` and the caches' settings.
+    pub(crate) fn configure_compression(&self) {
+        let on = self.config.compressing() | self.compression.assumed.load(Relaxed);
         if on != 0 && !self.compression.has_been_on.swap(true, Relaxed) {
             self.usage.count_all();
         }
@@ -211,28 +221,29 @@ impl State {
 
     /// Compresses what has been written to `partition`, and counts what that saves.
     pub(super) fn compress_changes(&self, partition: &mut Partition) {
-        let Partition {
-            dbs, compression: InPartition { number: Some(number), by_db }, is_paused: false, ..
-        } = partition
-        else {
-            return;
-        };
-        for db in dbs.unweighed() {
-            let table = &mut dbs[db];
+        let Some(number) = partition.compression.number.filter(|_| !partition.is_paused) else { return };
+        for db in partition.dbs.unweighed() {
+            let table = &mut partition.dbs[db];
             if self.compression.is_on(db) {
-                let site = self.site(*number, db);
+                let site = self.site(number, db);
                 if table.follow_sweep(site.codec.sweep()) && !table.sweep(FIRST_STEP_BYTES, &site) {
-                    site.codec.unfinished.lock().insert(*number);
+                    site.codec.unfinished.lock().insert(number);
                 }
                 table.compress_written(&site);
             } else {
                 table.stop_compressing();
             }
-            let now = Counts { savings: table.savings(), hot_bytes: table.hot_bytes() };
-            if now != by_db.get(&db).map_or_else(Counts::default, |own| own.counted) {
-                let before = std::mem::replace(&mut by_db.entry(db).or_default().counted, now);
-                self.compression.codec(db).count(before, now);
-            }
+            self.count_savings(partition, db);
+        }
+    }
+
+    /// Brings what `partition` adds to the sums of database `db` up to date.
+    fn count_savings(&self, partition: &mut Partition, db: usize) {
+        let Partition { dbs, compression: InPartition { by_db, .. }, .. } = partition;
+        let now = Counts { savings: dbs[db].savings(), hot_bytes: dbs[db].hot_bytes() };
+        if now != by_db.get(&db).map_or_else(Counts::default, |own| own.counted) {
+            let before = std::mem::replace(&mut by_db.entry(db).or_default().counted, now);
+            self.compression.codec(db).count(before, now);
         }
     }
 
@@ -240,6 +251,10 @@ impl State {
     pub(crate) fn note_compressed_read(&self, number: u8, partition: &mut Partition, db: usize, h: u32) {
         if self.compression.is_on(db) {
             partition.dbs[db].note_compressed_read(h, &self.site(number, db));
+            // The other partitions of the same request must see what is left for hot strings.
+            if partition.compression.number.is_some() {
+                self.count_savings(partition, db);
+            }
         } else if self.evicts_for_plain(db) {
             // A full cache would never have the room to unpack it in the background.
             partition.dbs[db].decompress(h);
@@ -250,7 +265,7 @@ impl State {
     pub(crate) fn compress_loaded(&self, db: usize, entry: &mut Entry) {
         if self.compression.is_on(db) && entry.compressible().is_some() {
             let codec = self.compression.codec(db);
-            codec.wait_for_first_dictionary();
+            codec.wait_for_early_dictionary();
             codec.compress(entry, true);
         }
     }
@@ -263,7 +278,7 @@ impl State {
         };
         let mut has_more = false;
         for db in 0..partition.dbs.used().count() {
-            if self.compression.is_on(db) && !partition.dbs[db].is_empty() {
+            if self.compression.is_on(db) && is_tended(&partition, db) {
                 let (site, table) = (self.site(number, db), &mut partition.dbs[db]);
                 table.follow_sweep(site.codec.sweep());
                 table.cool_down(false, &site);
@@ -331,11 +346,23 @@ impl State {
         is_waiting.then_some(Room::Wanted)
     }
 
+    /// Leaves the hot strings of `scope` to [`State::compress_for_room`], as eviction has found nothing. Returns whether there are any.
+    pub(crate) fn give_up_hot_strings(&self, scope: Scope) -> bool {
+        let mut has_any = false;
+        for (db, codec) in self.compression.codecs.read().iter() {
+            if self.compression.is_on(*db) && Scope::of(self, *db) == scope && codec.hot_bytes() != 0 {
+                *codec.unfinished.lock() = PartitionSet::ALL;
+                has_any = true;
+            }
+        }
+        has_any
+    }
+
     /// Compresses more in an unfinished partition; `None` if it is in use.
     fn finish_step(&self, number: u8, db: usize) -> Option<Progress> {
         let mut partition = self.keyspace.glance(number).filter(|partition| !partition.is_paused)?;
         let site = self.site(number, db);
-        if partition.dbs[db].is_empty() {
+        if !is_tended(&partition, db) {
             site.codec.unfinished.lock().remove(number);
             return Some(Progress { freed: 0, is_finished: true });
         }

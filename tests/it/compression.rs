@@ -235,6 +235,40 @@ fn a_string_that_is_read_often_is_plain_for_a_while() {
 }
 
 #[test]
+fn hot_strings_take_only_their_share_and_none_once_they_are_deleted() {
+    let node = node(&[&ON[..], &["--cache", "pages db=0 maxmemory=16mb policy=allkeys-lru"]].concat());
+    let mut client = node.connect();
+    // One at a time, these are within the share of a sixteenth.
+    pipeline(&mut client, (0..300).map(|n| format!("SETRANGE key{n} 200000 x")));
+    let keys = String::from_iter((0..300).map(|n| format!(" key{n}")));
+    (0..8).for_each(|_| assert!(!client.line(&format!("MGET{keys}")).unwrap().is_error()));
+    assert_eq!(info(&mut client, "evicted_keys"), 0);
+    assert!(info(&mut client, "compressed_keys") >= 295);
+    assert_eq!(says(&mut client, &format!("DEL{keys}")), ":300");
+    pipeline(&mut client, ["SETRANGE new 500000 x"]);
+    eventually_within(Duration::from_secs(60), "another string can be hot", || {
+        pipeline(&mut client, ["STRLEN new", "GETBIT new 1"].repeat(8));
+        info(&mut client, "compressed_keys") == 0
+    });
+}
+
+#[test]
+fn hot_strings_are_compressed_again_if_nothing_can_be_evicted() {
+    let node = node(&[&ON[..], &["--cache", "pages db=0 maxmemory=16mb policy=volatile-lru"]].concat());
+    let (mut client, mut rng) = (node.connect(), fastrand::Rng::with_seed(1));
+    pipeline(&mut client, ["SETRANGE hot 900000 x"]);
+    let mut set_noise = |client: &mut Client, key: &str| {
+        let noise = Vec::from_iter(std::iter::repeat_with(|| rng.u8(..)).take(100_000));
+        client.call(&[b"SET", key.as_bytes(), &noise]).unwrap().to_string()
+    };
+    let fitting = (0..).take_while(|n| set_noise(&mut client, &format!("noise{n}")) == "+OK").count();
+    pipeline(&mut client, (fitting - 6..fitting).map(|n| format!("DEL noise{n}")));
+    pipeline(&mut client, ["GETBIT hot 1"; 20]);
+    assert_eq!(info(&mut client, "compressed_keys"), 0);
+    assert_eq!(["a", "b", "c"].map(|key| set_noise(&mut client, key)), ["+OK"; 3]);
+}
+
+#[test]
 fn a_full_cache_compresses_before_it_evicts_or_refuses() {
     for policy in ["noeviction", "allkeys-lru"] {
         let node = node(&[&LIMIT[..], &["--maxmemory-policy", policy]].concat());
@@ -320,6 +354,22 @@ fn what_fits_only_compressed_loads_from_a_snapshot_and_from_the_log() {
         assert!(info(&mut client, "used_memory_peak") < 36 << 20, "{end}");
         assert_whole(&mut client, 0..MANY);
     }
+}
+
+#[test]
+fn a_member_with_caches_remembers_that_it_compresses() {
+    let directives = [LIMIT, ["--save", "3600 1"]].concat();
+    let mut node = member_with(None, &directives);
+    let mut client = node.connect();
+    for line in ["CONFIG SET compression yes", "CACHE SET pages db=1"] {
+        assert_eq!(patiently(&mut client, line).to_string(), "+OK");
+    }
+    fill(&mut client, 0..MANY);
+    assert_eq!(says(&mut client, "SAVE"), "+OK");
+    signal(&node, "KILL");
+    node.wait(Duration::from_secs(20)).unwrap();
+    let node = node.start_again().unwrap();
+    assert_whole(&mut node.connect(), 0..MANY);
 }
 
 #[test]

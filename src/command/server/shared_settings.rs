@@ -209,7 +209,7 @@ pub(crate) fn adopt_stored(state: &State, stored: Agreed) {
             tracing::debug!("the stored {name} does not apply while loading: {why}");
         }
     }
-    state.compress_in(former.compressing() | state.config.compressing());
+    state.assume_compression(former.compressing());
     users_in(&stored).for_each(|(name, rules)| acl::adopt(state, name, rules));
     *state.cluster.users.stored.lock() = Some(stored);
 }
@@ -277,7 +277,7 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
         }
     }
     // This ends what `adopt_stored` has assumed.
-    state.configure_compression();
+    state.assume_compression(0);
     let libraries = settings.besides_search().filter_map(|(setting, code)| match setting {
         Setting::Library(name) => Some((&**name, code.as_deref()?)),
         _ => None,

@@ -5,11 +5,11 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::store::compression::{Encoder, Frame};
 use crate::store::db::Savings;
 use crate::store::entry::{Entry, ValueRef};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 /// A dictionary that no string uses is kept for so many seconds. Strings that live for moments would otherwise have it trained
 /// again and again.
@@ -21,6 +21,8 @@ static SWEEPS: AtomicU64 = AtomicU64::new(0);
 /// Compresses the strings of one database.
 pub(super) struct Codec {
     model: Mutex<Model>,
+    /// Whether a thread trains for it. This changes under the lock of `model`, but outlasts a flush.
+    has_trainer: AtomicBool,
     has_trained: Condvar,
     /// The number of the latest sweep.
     sweep: AtomicU64,
@@ -45,6 +47,8 @@ pub(super) struct Counts {
 struct Model {
     encoder: Arc<Encoder>,
     learning: Learning,
+    /// Complete samples that wait for the trainer.
+    samples: Option<Samples>,
     unused_s: u32,
 }
 
@@ -52,6 +56,7 @@ impl Codec {
     pub(super) fn new() -> Codec {
         Codec {
             model: Mutex::default(),
+            has_trainer: AtomicBool::new(false),
             has_trained: Condvar::new(),
             sweep: AtomicU64::new(SWEEPS.fetch_add(1, Relaxed)),
             unfinished: Mutex::new(PartitionSet::ALL),
@@ -82,11 +87,13 @@ impl Codec {
         let frame = Frame::of(&plain, &encoder);
         if is_new {
             let mut model = self.model.lock();
-            let samples = model.learning.note(&plain, frame.as_ref().map_or(plain.len(), Frame::size));
-            if let Some(samples) = samples {
-                let present = Arc::clone(&model.encoder);
-                drop(model);
-                self.train(samples, present);
+            let stored = frame.as_ref().map_or(plain.len(), Frame::size);
+            if let Some(samples) = model.learning.note(&plain, stored) {
+                model.samples = Some(samples);
+                if !self.has_trainer.swap(true, Relaxed) {
+                    drop(model);
+                    self.start_trainer();
+                }
             }
         }
         if let Some(frame) = frame {
@@ -94,20 +101,32 @@ impl Codec {
         }
     }
 
-    /// Has another thread look for a better encoder than the `present` one.
-    fn train(self: &Arc<Self>, samples: Samples, present: Arc<Encoder>) {
+    /// Has another thread look for a better encoder, for as long as there are samples.
+    fn start_trainer(self: &Arc<Self>) {
         /// Many databases must not take all cores at once.
         static TURN: Mutex<()> = Mutex::new(());
-        let (codec, replaced) = (Arc::clone(self), Arc::clone(&present));
+        let codec = Arc::clone(self);
         let work = move || {
-            let _turn = TURN.lock();
-            codec.end_training(&replaced, samples.improve_on(&replaced));
+            while let Some((samples, present)) = codec.take_samples() {
+                let turn = TURN.lock();
+                codec.end_training(&present, samples.improve_on(&present));
+                MutexGuard::unlock_fair(turn);
+            }
             crate::memory::report();
         };
         if let Err(error) = std::thread::Builder::new().name("dictionary".into()).spawn(work) {
             tracing::warn!("cannot start a thread to train a dictionary: {error}");
-            self.end_training(&present, None);
+            while let Some((_, present)) = self.take_samples() {
+                self.end_training(&present, None);
+            }
         }
+    }
+
+    /// The trainer's next samples, and the encoder to improve on. If there are none, it has to end.
+    fn take_samples(&self) -> Option<(Samples, Arc<Encoder>)> {
+        let mut model = self.model.lock();
+        self.has_trainer.store(model.samples.is_some(), Relaxed);
+        Some((model.samples.take()?, Arc::clone(&model.encoder)))
     }
 
     fn end_training(&self, replaced: &Arc<Encoder>, better: Option<Encoder>) {
@@ -127,14 +146,15 @@ impl Codec {
         self.model.lock().learning.awaits_first()
     }
 
-    /// Blocks the thread while the first dictionary is being trained.
-    pub(super) fn wait_for_first_dictionary(&self) {
-        self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.awaits_first());
+    /// Blocks the thread while a dictionary is being trained that usually gains much.
+    pub(super) fn wait_for_early_dictionary(&self) {
+        self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.awaits_early());
     }
 
     /// Drops the dictionary and the samples, which are users' data. Strings that are left keep their dictionaries.
     pub(super) fn forget(&self) {
         *self.model.lock() = Model::default();
+        self.has_trained.notify_all();
     }
 
     /// Drops the dictionary if no string has used it for a while. Samples stay if they `are_wanted`: short strings shrink only with

@@ -133,6 +133,11 @@ impl Learning {
     pub(super) fn awaits_first(&self) -> bool {
         self.attempts == 0 && matches!(self.phase, Phase::Training)
     }
+
+    /// Whether that or the second is, which is the first of full size.
+    pub(super) fn awaits_early(&self) -> bool {
+        self.attempts <= 1 && matches!(self.phase, Phase::Training)
+    }
 }
 
 #[cfg(all(test, feature = "compression"))]

@@ -367,6 +367,9 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         eviction.set_stuck_under(0);
         return Room::Made;
     }
+    if room == Room::None && state.give_up_hot_strings(scope) {
+        room = Room::Wanted;
+    }
     eviction.set_stuck_under(if room == Room::None { policy } else { 0 });
     if room == Room::None {
         state.usage.tighten();
