@@ -37,6 +37,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 const TABLE_BYTES: usize = 11;
 /// The keys may take this many tenths of `maxmemory`: a node that was full when it saved them must be able to start.
 const TOLERATED_TENTHS: usize = 11;
+/// What helps if they take more.
+pub(super) const ROOM_ADVICE: &str = "raise maxmemory, or set compression yes if they were compressed";
 
 /// What is done with a field that is not the loader's own; an error ends the loading.
 pub(crate) type OnAux<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>;
@@ -421,7 +423,7 @@ impl Loader<'_> {
         let [pinned, all] = &self.bytes;
         if !is_evictable && exceeds(pinned, limit) {
             return Err(format!(
-                "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy {policy} does not evict them"
+                "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy {policy} does not evict them: {ROOM_ADVICE}"
             ));
         }
         let is_over = match (exceeds(all, limit), caches.quota(key.db)) {

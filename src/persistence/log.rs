@@ -210,7 +210,8 @@ fn must_fit(state: &State) -> Result<(), String> {
     }
     if bytes > limit + limit / 2 {
         return Err(format!(
-            "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy noeviction does not evict them"
+            "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy noeviction does not evict them: {}",
+            load::ROOM_ADVICE
         ));
     }
     Ok(())

@@ -38,6 +38,8 @@ const HOT_EVICTING_PERCENT: usize = 101;
 /// How long a request compresses to make room. If that has freed less than so many bytes, it had better evict.
 const ROOM_TIMEOUT_NS: u64 = 500_000;
 const MIN_GAIN_BYTES: usize = 4 << 10;
+/// A larger database is not swept while its log is loaded. That would take long, and gain only a megabyte or two.
+const MAX_SWEPT_AT_LOAD_BYTES: usize = 64 << 20;
 
 /// The compression of a node.
 pub(crate) struct Compression {
@@ -265,8 +267,27 @@ impl State {
     pub(crate) fn compress_loaded(&self, db: usize, entry: &mut Entry) {
         if self.compression.is_on(db) && entry.compressible().is_some() {
             let codec = self.compression.codec(db);
-            codec.wait_for_early_dictionary();
+            codec.wait_for_training();
             codec.compress(entry, true);
+        }
+    }
+
+    /// Blocks while a dictionary is trained and brought into use. Call this between the records of a log, which would otherwise outrun
+    /// the dictionaries that its strings have had.
+    pub(crate) fn keep_up_with_log(&self) {
+        if !self.compression.has_been_on() {
+            return;
+        }
+        let is_training = |(_, codec): &(&usize, &Arc<Codec>)| codec.has_trainer();
+        let training = self.compression.codecs.read().iter().find(is_training).map(|(db, _)| *db);
+        let Some(db) = training else { return };
+        let codec = self.compression.codec(db);
+        codec.wait_for_training();
+        if self.usage.of(db) < MAX_SWEPT_AT_LOAD_BYTES {
+            let unfinished = *codec.unfinished.lock();
+            for number in unfinished.iter() {
+                while self.finish_step(number, db).is_some_and(|progress| !progress.is_finished) {}
+            }
         }
     }
 
@@ -299,7 +320,7 @@ impl State {
         let may_gain = |(db, codec): &(&usize, &Arc<Codec>)| {
             self.compression.is_on(**db)
                 && Scope::of(self, **db) == scope
-                && (!codec.unfinished.lock().is_empty() || codec.awaits_first_dictionary())
+                && (!codec.unfinished.lock().is_empty() || codec.is_worth_awaiting(scope.evicts(self)))
         };
         self.compression
             .codecs
@@ -322,7 +343,7 @@ impl State {
         let (began_ns, evicts, mut gained) = (uptime_ns(), scope.evicts(self), 0);
         let mut is_waiting = false;
         for (db, codec) in self.may_gain(scope) {
-            let unfinished = *codec.unfinished.lock();
+            let (sweep, unfinished) = (codec.sweep(), *codec.unfinished.lock());
             for number in unfinished.iter() {
                 loop {
                     if excess() == 0 {
@@ -341,7 +362,11 @@ impl State {
                     }
                 }
             }
-            is_waiting |= codec.awaits_first_dictionary();
+            if !evicts {
+                codec.hurry();
+            }
+            // A training that has just ended has left a sweep.
+            is_waiting |= codec.is_worth_awaiting(evicts) || codec.sweep() != sweep;
         }
         is_waiting.then_some(Room::Wanted)
     }

@@ -356,6 +356,25 @@ fn what_fits_only_compressed_loads_from_a_snapshot_and_from_the_log() {
     }
 }
 
+/// Writes 2,000 strings of this `kind`, which take 8 MB without their own dictionary.
+#[track_caller]
+fn fill_with(client: &mut Client, kind: u64) {
+    let replies = pipeline(client, (0..2000).map(|n| format!("SET {kind}:{n} {}", record_of(kind, n, 3900))));
+    assert_eq!(replies.iter().find(|reply| *reply != "+OK"), None, "kind {kind}");
+}
+
+#[test]
+fn strings_of_a_new_shape_fit_into_a_small_cache_and_load_from_its_log() {
+    let cache = ["--cache", "pages db=0 maxmemory=8mb policy=noeviction"];
+    let Some(mut host) = Host::new(&[ON, cache, ["--appendonly", "yes"]].concat()) else { return };
+    let mut client = host.start();
+    (1..=5).for_each(|kind| fill_with(&mut client, kind));
+    host.stop();
+    let mut client = host.start();
+    assert!(of_cache(&mut client, "pages", "compression_saved_bytes") > 31 << 20);
+    assert_eq!(pipeline(&mut client, ["DBSIZE", "SET more 1"]), [":10000", "+OK"]);
+}
+
 #[test]
 fn a_member_with_caches_remembers_that_it_compresses() {
     let directives = [LIMIT, ["--save", "3600 1"]].concat();

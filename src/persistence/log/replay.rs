@@ -124,6 +124,7 @@ impl<'s> Replay<'s> {
     }
 
     fn apply(&mut self, number: u8, effects: &[u8]) -> Result<Guard<'_>, &'static str> {
+        self.state.keep_up_with_log();
         let guard = self.state.keyspace.enter(number);
         let applied = self.replayer.apply_and_hold(self.state, self.stats.worker(0), number, guard, effects);
         let mut guard = applied.or(Err(SENSELESS))?;

@@ -89,11 +89,7 @@ impl Codec {
             let mut model = self.model.lock();
             let stored = frame.as_ref().map_or(plain.len(), Frame::size);
             if let Some(samples) = model.learning.note(&plain, stored) {
-                model.samples = Some(samples);
-                if !self.has_trainer.swap(true, Relaxed) {
-                    drop(model);
-                    self.start_trainer();
-                }
+                self.train(model, samples);
             }
         }
         if let Some(frame) = frame {
@@ -101,10 +97,23 @@ impl Codec {
         }
     }
 
-    /// Has another thread look for a better encoder, for as long as there are samples.
-    fn start_trainer(self: &Arc<Self>) {
+    /// Trains on the samples so far, if they are enough.
+    pub(super) fn hurry(self: &Arc<Self>) {
+        let mut model = self.model.lock();
+        if let Some(samples) = model.learning.hurry() {
+            self.train(model, samples);
+        }
+    }
+
+    /// Has another thread look for a better encoder.
+    fn train(self: &Arc<Self>, mut model: MutexGuard<Model>, samples: Samples) {
         /// Many databases must not take all cores at once.
         static TURN: Mutex<()> = Mutex::new(());
+        model.samples = Some(samples);
+        if self.has_trainer.swap(true, Relaxed) {
+            return;
+        }
+        drop(model);
         let codec = Arc::clone(self);
         let work = move || {
             while let Some((samples, present)) = codec.take_samples() {
@@ -129,12 +138,12 @@ impl Codec {
         Some((model.samples.take()?, Arc::clone(&model.encoder)))
     }
 
-    fn end_training(&self, replaced: &Arc<Encoder>, better: Option<Encoder>) {
+    fn end_training(&self, replaced: &Arc<Encoder>, better: Option<(Encoder, f32)>) {
         let mut model = self.model.lock();
         // Otherwise the samples are from before a flush.
         if Arc::ptr_eq(&model.encoder, replaced) {
-            model.learning.end_training();
-            if let Some(better) = better {
+            model.learning.end_training(better.as_ref().map(|(_, gain)| *gain));
+            if let Some((better, _)) = better {
                 model.encoder = Arc::new(better);
                 self.begin_sweep();
             }
@@ -142,13 +151,19 @@ impl Codec {
         self.has_trained.notify_all();
     }
 
-    pub(super) fn awaits_first_dictionary(&self) -> bool {
-        self.model.lock().learning.awaits_first()
+    /// Whether a full cache should wait for a dictionary. One that `evicts` is always full, and waits only for the first.
+    pub(super) fn is_worth_awaiting(&self, evicts: bool) -> bool {
+        let learning = &self.model.lock().learning;
+        if evicts { learning.awaits_first() } else { learning.is_training() || learning.may_hurry() }
     }
 
-    /// Blocks the thread while a dictionary is being trained that usually gains much.
-    pub(super) fn wait_for_early_dictionary(&self) {
-        self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.awaits_early());
+    pub(super) fn has_trainer(&self) -> bool {
+        self.has_trainer.load(Relaxed)
+    }
+
+    /// Blocks the thread while a dictionary is being trained.
+    pub(super) fn wait_for_training(&self) {
+        self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.is_training());
     }
 
     /// Drops the dictionary and the samples, which are users' data. Strings that are left keep their dictionaries.

@@ -1,7 +1,7 @@
 //! When a database gets a new dictionary, and what that is trained on.
 //!
-//! The first comes as early as possible. Further attempts follow after pauses that double, and sooner if the strings begin to shrink
-//! differently. A new dictionary is taken only if it is clearly better on samples that it has not seen, as a sweep then visits all keys.
+//! The first comes as early as possible. Further attempts follow after pauses that double, or at an *alarm*: when new strings shrink less than
+//! expected. A new dictionary is taken only if it is clearly better on samples that it has not seen, as a sweep then visits all keys.
 
 use crate::memory::aside;
 use crate::store::compression::{Encoder, Frame};
@@ -9,16 +9,18 @@ use crate::store::compression::{Encoder, Frame};
 /// The samples for the first dictionary and for later ones, in bytes.
 const FIRST_SAMPLES_BYTES: usize = 256 << 10;
 const SAMPLES_BYTES: usize = 1 << 20;
+/// So many will do in a cache that is full.
+const MIN_SAMPLES_BYTES: usize = 64 << 10;
 /// A sample is the beginning of a string, where a dictionary helps most.
 const MAX_SAMPLE_BYTES: usize = 16 << 10;
 /// One in so many samples is kept back to judge the dictionary.
 const JUDGING_EVERY: usize = 6;
-/// The first and the longest pause between attempts, in bytes of new strings.
-const PAUSES_BYTES: (usize, usize) = (4 << 20, 1 << 30);
-/// The ratio is measured over so many bytes. If it has changed by this factor, a pause ends after one part in so many.
-const WINDOW_BYTES: usize = 1 << 20;
-const NOTABLE_FACTOR: f32 = 1.15;
-const PAUSE_DIVISOR: usize = 16;
+/// The pause after a new dictionary, in bytes of new strings, and how often it may double.
+const PAUSE_BYTES: usize = 4 << 20;
+const MAX_DOUBLINGS: u32 = 8;
+/// An alarm is raised if so many bytes of strings take more than expected by this factor. False ones double the pause before the next.
+const WINDOW_BYTES: usize = 256 << 10;
+const ALARM_FACTOR: f32 = 1.25;
 
 /// Strings that lie one after another.
 #[derive(Default)]
@@ -46,8 +48,8 @@ impl Samples {
         });
     }
 
-    /// A new encoder, if it makes strings a tenth smaller than the `present` one. This takes long.
-    pub(super) fn improve_on(self, present: &Encoder) -> Option<Encoder> {
+    /// A new encoder and the factor that it gains, if it makes strings a tenth smaller than the `present` one. This takes long.
+    pub(super) fn improve_on(self, present: &Encoder) -> Option<(Encoder, f32)> {
         let new = Encoder::train(&self.training.bytes, &self.training.lens)?;
         let size = |encoder| {
             let mut rest = &self.judging.bytes[..];
@@ -55,88 +57,135 @@ impl Samples {
             each.map(|plain| Frame::of(plain, encoder).map_or(plain.len(), |frame| frame.size()))
                 .sum::<usize>()
         };
-        (10 * size(&new) <= 9 * size(present)).then_some(new)
+        let (before, after) = (size(present), size(&new));
+        (10 * after <= 9 * before && after > 0).then(|| (new, before as f32 / after as f32))
+    }
+}
+
+/// Plain bytes, and what they take in memory.
+#[derive(Clone, Copy, Default)]
+struct Sizes {
+    plain: usize,
+    stored: usize,
+}
+
+impl Sizes {
+    fn add(&mut self, more: Sizes) {
+        (self.plain, self.stored) = (self.plain + more.plain, self.stored + more.stored);
+    }
+
+    fn ratio(self) -> f32 {
+        self.plain as f32 / self.stored as f32
     }
 }
 
 enum Phase {
     Sampling(Samples),
     Training,
-    Pausing(Pause),
-}
-
-#[derive(Default)]
-struct Pause {
-    /// The bytes of the strings since it began.
-    seen: usize,
-    /// Their plain and their stored bytes in the present window.
-    window: (usize, usize),
-    /// The ratio of these in its first window.
-    first_ratio: Option<f32>,
-}
-
-impl Pause {
-    /// Counts a string; returns whether a pause of `length` bytes is over.
-    fn ends_with(&mut self, plain: usize, stored: usize, length: usize) -> bool {
-        self.seen += plain;
-        self.window = (self.window.0 + plain, self.window.1 + stored);
-        if self.window.0 < WINDOW_BYTES {
-            return false;
-        }
-        let (plain, stored) = std::mem::take(&mut self.window);
-        let ratio = plain as f32 / stored as f32;
-        let change = ratio / *self.first_ratio.get_or_insert(ratio);
-        self.seen >= if change.max(1.0 / change) > NOTABLE_FACTOR { length / PAUSE_DIVISOR } else { length }
-    }
+    /// The bytes of the strings since it began, and the ratio by which they should shrink.
+    Pausing {
+        seen: usize,
+        expected_ratio: f32,
+    },
 }
 
 /// How far a database is with its next dictionary.
 pub(super) struct Learning {
     phase: Phase,
-    /// The trainings that have ended.
-    attempts: u32,
+    /// The strings of the samples, or of the present window of a pause.
+    recent: Sizes,
+    /// Why the latest samples were taken.
+    cause: Cause,
+    /// The attempts since the last new dictionary, and those of them that alarms have caused lately.
+    failures: u32,
+    false_alarms: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    First,
+    Routine,
+    Alarm,
 }
 
 impl Default for Learning {
     fn default() -> Learning {
-        Learning { phase: Phase::Sampling(Samples::default()), attempts: 0 }
+        let phase = Phase::Sampling(Samples::default());
+        Learning { phase, recent: Sizes::default(), cause: Cause::First, failures: 0, false_alarms: 0 }
     }
 }
 
 impl Learning {
     /// Notes that a new string takes `stored` bytes. If that returns samples, train on them, and then call [`Learning::end_training`].
     pub(super) fn note(&mut self, plain: &[u8], stored: usize) -> Option<Samples> {
+        let sizes = Sizes { plain: plain.len(), stored };
         match &mut self.phase {
             Phase::Sampling(samples) => {
                 samples.add(plain);
-                let wanted = if self.attempts == 0 { FIRST_SAMPLES_BYTES } else { SAMPLES_BYTES };
-                let full = (samples.training.bytes.len() >= wanted).then(|| std::mem::take(samples))?;
-                self.phase = Phase::Training;
-                return Some(full);
+                self.recent.add(sizes);
+                let wanted = if self.cause == Cause::First { FIRST_SAMPLES_BYTES } else { SAMPLES_BYTES };
+                return self.take_samples(wanted);
             }
             Phase::Training => {}
-            Phase::Pausing(pause) => {
-                let length = PAUSES_BYTES.0.saturating_mul(2usize.saturating_pow(self.attempts - 1));
-                if pause.ends_with(plain.len(), stored, length.min(PAUSES_BYTES.1)) {
-                    self.phase = Phase::Sampling(Samples::default());
+            Phase::Pausing { seen, expected_ratio } => {
+                *seen += sizes.plain;
+                self.recent.add(sizes);
+                if self.recent.plain < WINDOW_BYTES {
+                    return None;
                 }
+                let is_worse = std::mem::take(&mut self.recent).ratio() * ALARM_FACTOR < *expected_ratio;
+                self.cause = if is_worse && *seen >= WINDOW_BYTES << self.false_alarms.min(MAX_DOUBLINGS) {
+                    Cause::Alarm
+                } else if *seen >= PAUSE_BYTES << self.failures.min(MAX_DOUBLINGS) {
+                    Cause::Routine
+                } else {
+                    return None;
+                };
+                self.phase = Phase::Sampling(Samples::default());
             }
         }
         None
     }
 
-    pub(super) fn end_training(&mut self) {
-        (self.phase, self.attempts) = (Phase::Pausing(Pause::default()), self.attempts + 1);
+    /// Whether [`Learning::hurry`] would return samples.
+    pub(super) fn may_hurry(&self) -> bool {
+        self.has_samples(MIN_SAMPLES_BYTES)
+    }
+
+    /// Returns the samples so far, as [`Learning::note`] does, if they are of any use. No more come while writes are refused.
+    pub(super) fn hurry(&mut self) -> Option<Samples> {
+        self.take_samples(MIN_SAMPLES_BYTES)
+    }
+
+    fn has_samples(&self, bytes: usize) -> bool {
+        matches!(&self.phase, Phase::Sampling(samples) if samples.training.bytes.len() >= bytes)
+    }
+
+    fn take_samples(&mut self, bytes: usize) -> Option<Samples> {
+        match self.has_samples(bytes).then(|| std::mem::replace(&mut self.phase, Phase::Training))? {
+            Phase::Sampling(samples) => Some(samples),
+            _ => None,
+        }
+    }
+
+    /// If there is a new dictionary, strings take less by the factor `gain`.
+    pub(super) fn end_training(&mut self, gain: Option<f32>) {
+        (self.failures, self.false_alarms) = match (gain, self.cause) {
+            (Some(_), _) => (0, 0),
+            (None, Cause::Alarm) => (self.failures, self.false_alarms + 1),
+            (None, _) => (self.failures + 1, self.false_alarms.saturating_sub(1)),
+        };
+        let expected_ratio = std::mem::take(&mut self.recent).ratio() * gain.unwrap_or(1.0);
+        self.phase = Phase::Pausing { seen: 0, expected_ratio };
+    }
+
+    pub(super) fn is_training(&self) -> bool {
+        matches!(self.phase, Phase::Training)
     }
 
     /// Whether the first dictionary is being trained, which usually halves what the strings take.
     pub(super) fn awaits_first(&self) -> bool {
-        self.attempts == 0 && matches!(self.phase, Phase::Training)
-    }
-
-    /// Whether that or the second is, which is the first of full size.
-    pub(super) fn awaits_early(&self) -> bool {
-        self.attempts <= 1 && matches!(self.phase, Phase::Training)
+        self.cause == Cause::First && self.is_training()
     }
 }
 
@@ -158,11 +207,11 @@ mod tests {
                 let Some(samples) = learning.note(&plain, stored) else { continue };
                 let better = samples.improve_on(&encoder);
                 counts = (counts.0 + 1, counts.1 + usize::from(better.is_some()));
-                encoder = better.unwrap_or(std::mem::take(&mut encoder));
-                learning.end_training();
+                learning.end_training(better.as_ref().map(|(_, gain)| *gain));
+                encoder = better.map_or(std::mem::take(&mut encoder), |(new, _)| new);
             }
             counts
         };
-        assert_eq!([write(1, 1), write(1, 19), write(2, 4)], [(1, 1), (2, 0), (1, 1)]);
+        assert_eq!([write(1, 1), write(1, 19), write(2, 2)], [(1, 1), (2, 0), (1, 1)]);
     }
 }
