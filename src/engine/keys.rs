@@ -50,7 +50,7 @@ use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::Waits;
 use crate::state::replication::quotes::Source;
 use crate::state::stats::WorkerStats;
-use crate::store::entry::{Entry, Extras, Payload, ValueRef};
+use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
 use crate::store::table::Place;
 use crate::store::value::Stored;
@@ -218,10 +218,7 @@ impl Rare {
 
 /// The object of an entry as the type `T`, or WRONGTYPE.
 fn object<T: Stored>(entry: &Entry) -> Result<&T, CmdError> {
-    match entry.value() {
-        ValueRef::Object(object) => T::of(object).ok_or(WRONG_TYPE),
-        _ => Err(WRONG_TYPE),
-    }
+    entry.object().and_then(T::of).ok_or(WRONG_TYPE)
 }
 
 /// The object of an entry as the type `T`, to change it, or WRONGTYPE.

@@ -413,6 +413,14 @@ impl Entry {
         }
     }
 
+    /// The object; `None` for a string. It takes less than [`Entry::value`], which has many kinds of strings to tell apart.
+    #[inline]
+    pub(crate) fn object(&self) -> Option<&Object> {
+        let header = *self.header();
+        // SAFETY: the tag says that an object lies there.
+        (header.tag == Tag::Object).then(|| unsafe { &*self.at(header.object_at(self.key().len())) })
+    }
+
     /// The object, mutable; `None` for a string.
     #[inline]
     pub fn object_mut(&mut self) -> Option<&mut Object> {
@@ -506,10 +514,7 @@ impl Entry {
 
     /// The earliest Unix time in ms at which a part of the value expires; see [`Object::field_expiry`].
     pub fn field_expiry(&self) -> Option<i64> {
-        match self.value() {
-            ValueRef::Object(object) => object.field_expiry(),
-            _ => None,
-        }
+        self.object()?.field_expiry()
     }
 
     /// The earliest Unix time in ms at which the entry or a part of its value expires.

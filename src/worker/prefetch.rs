@@ -16,7 +16,6 @@ use crate::engine::table::command::flag;
 use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::Partition;
-use crate::store::entry::ValueRef;
 use crate::store::hasher::hash;
 use crate::store::table::Step;
 use crate::store::value::Object;
@@ -321,7 +320,7 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
         let (Some(key), Some(db)) = (&found.foreseen.key, db_of(at, found.db)) else { continue };
         let Some(entry) = db.at(key.seen) else { continue };
         let rest = Args::new(bytes, &spans[(found.spans.1 - found.after_key).into()..found.spans.1.into()]);
-        let ValueRef::Object(object) = entry.value() else {
+        let Some(object) = entry.object() else {
             // Stop at the first plain string, as further looks would rarely pay.
             let Some(offset) = bit_offset(found, rest) else { break };
             entry.prefetch_byte(offset / 8);

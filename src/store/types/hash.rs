@@ -72,9 +72,10 @@ impl Reported {
         if len > limits.max_listpack_value { Reported::Table } else { self }
     }
 
-    /// Whether a listpack of this size is kept, as far as that depends on the encoding.
-    fn allows(self, fields: usize, bytes: usize) -> bool {
-        self == Reported::Listpack || (fields <= MAX_PACKED_TABLE_FIELDS && bytes <= MAX_PACKED_TABLE_BYTES)
+    /// Whether a listpack of this `size`, in fields and bytes, is kept, as far as that depends on the encoding.
+    fn allows(self, size: impl FnOnce() -> (usize, usize)) -> bool {
+        self == Reported::Listpack
+            || matches!(size(), (..=MAX_PACKED_TABLE_FIELDS, ..=MAX_PACKED_TABLE_BYTES))
     }
 }
 
@@ -488,14 +489,16 @@ impl Hash {
             && listpack.fits(field.len() + value.len())
         {
             *reported = reported.with_text(field.len().max(value.len()), limits);
-            let (fields, bytes) = (listpack.len() / 2, listpack.byte_len() + value.len());
+            let bytes = || listpack.byte_len() + value.len();
             match find(listpack, field) {
-                Some((_, at)) if reported.allows(fields, bytes - (listpack.end_of(at) - at)) => {
+                Some((_, at))
+                    if reported.allows(|| (listpack.len() / 2, bytes() - (listpack.end_of(at) - at))) =>
+                {
                     listpack.replace(at, value);
                     return false;
                 }
-                None if fields < limits.max_listpack_entries
-                    && reported.allows(fields + 1, bytes + field.len()) =>
+                None if listpack.len() / 2 < limits.max_listpack_entries
+                    && reported.allows(|| (listpack.len() / 2 + 1, bytes() + field.len())) =>
                 {
                     listpack.push_back_pair(field, value);
                     return true;
@@ -552,7 +555,7 @@ fn listpack_of<'a>(
             .saturating_add(Draft::most_bytes(field.len()))
             .saturating_add(Draft::most_bytes(value.len()));
     }
-    if room >= Listpack::MAX_BYTES / 2 || !reported.allows(pairs.len(), room) {
+    if room >= Listpack::MAX_BYTES / 2 || !reported.allows(|| (pairs.len(), room)) {
         return None;
     }
     let mut draft = Draft::new(room);
