@@ -262,10 +262,10 @@ fn hot_strings_are_compressed_again_if_nothing_can_be_evicted() {
         client.call(&[b"SET", key.as_bytes(), &noise]).unwrap().to_string()
     };
     let fitting = (0..).take_while(|n| set_noise(&mut client, &format!("noise{n}")) == "+OK").count();
-    pipeline(&mut client, (fitting - 6..fitting).map(|n| format!("DEL noise{n}")));
+    pipeline(&mut client, (fitting - 10..fitting).map(|n| format!("DEL noise{n}")));
     pipeline(&mut client, ["GETBIT hot 1"; 20]);
     assert_eq!(info(&mut client, "compressed_keys"), 0);
-    assert_eq!(["a", "b", "c"].map(|key| set_noise(&mut client, key)), ["+OK"; 3]);
+    assert_eq!(["a", "b", "c", "d", "e", "f"].map(|key| set_noise(&mut client, key)), ["+OK"; 6]);
 }
 
 #[test]
@@ -378,7 +378,8 @@ fn strings_of_a_new_shape_fit_into_a_small_cache_and_load_from_its_log() {
 #[test]
 fn a_member_with_caches_remembers_that_it_compresses() {
     let directives = [LIMIT, ["--save", "3600 1"]].concat();
-    let mut node = member_with(None, &directives);
+    let mut cluster = Cluster::start_with(3, &directives);
+    let mut node = cluster.nodes.pop().unwrap();
     let mut client = node.connect();
     for line in ["CONFIG SET compression yes", "CACHE SET pages db=1"] {
         assert_eq!(patiently(&mut client, line).to_string(), "+OK");

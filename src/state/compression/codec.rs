@@ -181,6 +181,7 @@ impl Codec {
         model.unused_s = if is_used { 0 } else { model.unused_s + 1 };
         if model.unused_s == UNUSED_TIMEOUT_S {
             *model = Model::default();
+            self.has_trained.notify_all();
         }
     }
 

@@ -18,7 +18,7 @@ const JUDGING_EVERY: usize = 6;
 /// The pause after a new dictionary, in bytes of new strings, and how often it may double.
 const PAUSE_BYTES: usize = 4 << 20;
 const MAX_DOUBLINGS: u32 = 8;
-/// An alarm is raised if so many bytes of strings take more than expected by this factor. False ones double the pause before the next.
+/// An alarm is raised if so many bytes of strings take more than expected by this factor. Each doubles the pause before the next.
 const WINDOW_BYTES: usize = 256 << 10;
 const ALARM_FACTOR: f32 = 1.25;
 
@@ -96,9 +96,9 @@ pub(super) struct Learning {
     recent: Sizes,
     /// Why the latest samples were taken.
     cause: Cause,
-    /// The attempts since the last new dictionary, and those of them that alarms have caused lately.
-    failures: u32,
-    false_alarms: u32,
+    /// How often the pauses before a routine attempt and before an alarm have doubled.
+    routines: u32,
+    alarms: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -111,7 +111,7 @@ enum Cause {
 impl Default for Learning {
     fn default() -> Learning {
         let phase = Phase::Sampling(Samples::default());
-        Learning { phase, recent: Sizes::default(), cause: Cause::First, failures: 0, false_alarms: 0 }
+        Learning { phase, recent: Sizes::default(), cause: Cause::First, routines: 0, alarms: 0 }
     }
 }
 
@@ -134,9 +134,9 @@ impl Learning {
                     return None;
                 }
                 let is_worse = std::mem::take(&mut self.recent).ratio() * ALARM_FACTOR < *expected_ratio;
-                self.cause = if is_worse && *seen >= WINDOW_BYTES << self.false_alarms.min(MAX_DOUBLINGS) {
+                self.cause = if is_worse && *seen >= WINDOW_BYTES << self.alarms.min(MAX_DOUBLINGS) {
                     Cause::Alarm
-                } else if *seen >= PAUSE_BYTES << self.failures.min(MAX_DOUBLINGS) {
+                } else if *seen >= PAUSE_BYTES << self.routines.min(MAX_DOUBLINGS) {
                     Cause::Routine
                 } else {
                     return None;
@@ -170,11 +170,20 @@ impl Learning {
 
     /// If there is a new dictionary, strings take less by the factor `gain`.
     pub(super) fn end_training(&mut self, gain: Option<f32>) {
-        (self.failures, self.false_alarms) = match (gain, self.cause) {
-            (Some(_), _) => (0, 0),
-            (None, Cause::Alarm) => (self.failures, self.false_alarms + 1),
-            (None, _) => (self.failures + 1, self.false_alarms.saturating_sub(1)),
-        };
+        // A success lengthens the pauses too. Kinds of strings that take turns would otherwise have the database swept for ever.
+        match (self.cause, gain) {
+            (Cause::First, Some(_)) => {}
+            (Cause::Alarm, Some(_)) => {
+                self.routines = self.routines.min(self.alarms);
+                self.alarms += 1;
+            }
+            (Cause::Alarm, None) => self.alarms += 1,
+            (Cause::Routine, Some(_)) => self.routines += 1,
+            (Cause::First | Cause::Routine, None) => {
+                self.routines += 1;
+                self.alarms = self.alarms.min(MAX_DOUBLINGS).saturating_sub(1);
+            }
+        }
         let expected_ratio = std::mem::take(&mut self.recent).ratio() * gain.unwrap_or(1.0);
         self.phase = Phase::Pausing { seen: 0, expected_ratio };
     }
@@ -213,5 +222,7 @@ mod tests {
             counts
         };
         assert_eq!([write(1, 1), write(1, 19), write(2, 2)], [(1, 1), (2, 0), (1, 1)]);
+        let trainings: usize = (0..30).map(|turn| write(1 + turn % 2, 2).0).sum();
+        assert!(trainings < 12, "{trainings} trainings for two kinds that take turns");
     }
 }
