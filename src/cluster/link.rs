@@ -94,7 +94,7 @@ const ROUNDS: usize = 16;
 const TURN_BYTES: usize = 64 << 10;
 const MAX_STEP_BYTES: usize = 4 << 10;
 
-/// A relayed link ends after so much silence at most. The relay confirms all that it is sent, so nothing else shows a cut behind it. And
+/// A relayed link ends after so much silence, unless its peer is known to be busy. The relay confirms all that it is sent, so nothing else shows a cut behind it. And
 /// a request must not arrive after a long outage, as its client may have written newer values by then.
 const RELAYED_SILENCE: Duration = Duration::from_secs(3);
 

@@ -27,9 +27,10 @@ fn gateways_are_listed_apart_and_leave_nothing_behind() {
         assert_eq!(Vec::from_iter(files), ["log"]);
     }
     cluster.await_that("they are gone", || !cluster.status().contains("gateway"));
-    if node.lapses() == 0 {
+    if cluster.nodes.iter().all(|member| member.lapses() == 0) {
         // The members record their snapshots.
-        assert!(figure(node, "shoal_cluster_version") <= version + 3);
+        let changes = figure(node, "shoal_cluster_version") - version;
+        assert!(changes <= 3, "{changes} changes of the map\n{}", cluster.logs());
     }
 }
 
