@@ -133,7 +133,7 @@ impl Scrape {
         for (field, metric) in table {
             let value = match find(field) {
                 Some("ok" | "up" | "online") => 1.0,
-                Some("err" | "down" | "failing" | "syncing" | "away") => 0.0,
+                Some("err" | "down" | "failing" | "ejected" | "syncing" | "away") => 0.0,
                 other => match other.and_then(|value| value.parse::<f64>().ok()) {
                     Some(value) => value,
                     None => continue,

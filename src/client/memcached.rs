@@ -1,6 +1,7 @@
 //! What a [`Client`] needs to speak to a memcached: logging in, where replies end, and what they say.
 
 use super::{Client, ClientError, shown};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use shoal_protocol::memcache::MAX_KEY;
 use shoal_protocol::resp::parse_u64;
 
@@ -14,6 +15,15 @@ const SASL_AUTH: u8 = 0x21;
 /// Statuses of the binary protocol.
 pub(super) const AUTH_ERROR: u16 = 0x20;
 const UNKNOWN_COMMAND: u16 = 0x81;
+
+/// `key` as meta commands take it; `None` if they cannot.
+pub(crate) fn meta_key(key: &[u8]) -> Option<Vec<u8>> {
+    if is_plain_key(key) {
+        return Some(key.to_vec());
+    }
+    let fits = (1..=MAX_KEY / 4 * 3).contains(&key.len());
+    fits.then(|| format!("{} b", BASE64_STANDARD.encode(key)).into_bytes())
+}
 
 /// Whether `key` can be written into a line of the text protocol.
 pub(crate) fn is_plain_key(key: &[u8]) -> bool {

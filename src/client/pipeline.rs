@@ -352,11 +352,16 @@ impl Shared {
     ) -> Poll<Result<(), ClientError>> {
         let (queue, stats) = (&mut *self.queue.borrow_mut(), &self.dialer.stats);
         while client.try_fill(task)? {
-            let before = queue.waiting.len();
+            let (before, asked) =
+                (queue.waiting.len(), queue.waiting.front().map(|(_, oldest)| oldest.asked));
             let delivered = reader.deliver(client, queue);
             if queue.waiting.len() < before {
                 stats.answered.fetch_add((before - queue.waiting.len()) as u64, Relaxed);
                 stats.is_failing.store(false, Relaxed);
+                // A request on a private connection may block.
+                if let Some(asked) = asked.filter(|_| self.purpose != Purpose::Private) {
+                    stats.note_latency(asked.elapsed());
+                }
             }
             if std::mem::take(&mut reader.is_demoted) {
                 stats.note_demoted();

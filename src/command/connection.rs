@@ -8,11 +8,13 @@ use crate::engine::admit::{permission, users};
 use crate::engine::client::{Client, ReplyMode};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::place::upstream::description;
 use crate::engine::table::command::{Command, Cx, Databases, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::inspect::Inspect;
 use crate::script::REDIS_VERSION;
 use crate::state::clients::client_flag;
+use crate::state::upstream::description::Subject;
 use crate::state::{State, acl};
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Proto};
@@ -63,6 +65,7 @@ pub const COMMANDS: &[Command] = &[
         .history(&[("6.0.0", "Added ACL style (username and password).")])
         .doc("1.0.0", "[username] password", "Authenticates the connection."),
     command("hello", -1, Group::Connection, hello)
+        .in_proxy(InProxy::NamesVersion)
         .fact(Fact::NamesClient)
         .inspect(&Inspect { is_secret: is_secret_of_hello, ..Inspect::NONE })
         .fact(Fact::OfSentinel)
@@ -145,6 +148,7 @@ fn reset(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     if client.replies != ReplyMode::Skip {
         client.replies = ReplyMode::On;
     }
+    client.fieldsets = None;
     client.no_touch = false;
     client.imports = false;
     for flag in
@@ -188,6 +192,7 @@ fn is_secret_of_hello(args: Args, at: usize) -> bool {
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
 fn hello(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    cx.client.pipeline.is_described = false;
     let proto = match args.get(1).map(parse_i64) {
         None => None,
         Some(Some(2)) => Some(Proto::Resp2),
@@ -234,12 +239,15 @@ fn hello(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// The reply to HELLO.
 fn describe(cx: &mut Cx) {
     let zone = cx.state.config.text(id::AVAILABILITY_ZONE);
+    let servers = description(cx.state, cx.client, Subject::Info);
+    let version =
+        servers.as_ref().and_then(|servers| servers.version("redis_version")).unwrap_or(REDIS_VERSION.0);
     let (is_sentinel, out) = (super::cluster::sentinel::port::is_used_by(cx.client), &mut *cx.out);
     out.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     out.bulk(b"server");
     out.bulk(b"redis");
     out.bulk(b"version");
-    out.bulk(REDIS_VERSION.0.as_bytes());
+    out.bulk(version.as_bytes());
     out.bulk(b"proto");
     out.int(if out.proto == Proto::Resp3 { 3 } else { 2 });
     out.bulk(b"id");

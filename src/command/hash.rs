@@ -1,6 +1,7 @@
 //! Hash commands. The expiry of fields is in [`hash_expire`](super::hash::expire).
 
 pub mod expire;
+pub(crate) mod import;
 
 use crate::config::notify;
 use crate::engine::encoding::hash_limits;

@@ -173,9 +173,11 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     cx.keys.need_whole(from)?;
     let _memory = cx.keys.grant_for_moving(from, false)?;
     let ready = cx.keys.take_ready(from);
+    let overwritten = cx.keys.type_to_overwrite(to);
     cx.keys.relocate(from, cx.keys.db, to, ready.copy);
     cx.keys.modified(notify::GENERIC, "rename_from", from);
     cx.keys.modified(notify::GENERIC, "rename_to", to);
+    cx.keys.note_overwritten(to, overwritten);
     cx.keys.note_delete(from, true);
     cx.keys.send_encoded(to, ready.encoded);
     Ok(true)
@@ -206,9 +208,11 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let ready = cx.keys.take_ready(from);
         let mut copy = entry.copy_with(to, ready.copy).with_lock(None);
         copy.set_clock(cx.keys.recorder().fresh(cx.keys.now_ms));
+        let overwritten = in_db(cx, db, |cx| cx.keys.type_to_overwrite(to));
         cx.keys.insert(db, copy);
         in_db(cx, db, |cx| {
             cx.keys.modified(notify::GENERIC, "copy_to", to);
+            cx.keys.note_overwritten(to, overwritten);
             cx.keys.send_encoded(to, ready.encoded);
         });
     }

@@ -1,6 +1,7 @@
 //! List commands. The blocking ones are in [`list_blocking`](super::list::blocking).
 
 pub mod blocking;
+pub(crate) mod moving;
 
 use crate::config::{id, notify};
 use crate::engine::encoding::list_limits;

@@ -39,6 +39,7 @@ use crate::state::memcache::watchers::Topic;
 use crate::state::transaction::Mode;
 use crate::state::warm::Access;
 pub use admin::flush_due;
+pub(crate) use forward::binary_delete;
 pub use item::limits;
 use item::{Outcome, Storing, Value, Version};
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};

@@ -1,6 +1,7 @@
 //! Stream commands: add, delete, trim. XREAD is in [`stream_read`](super::stream::read), consumer groups are
 //! in [`stream_group`](super::stream::group).
 
+mod budget;
 pub mod claim;
 mod exported;
 pub mod group;

@@ -39,15 +39,19 @@ pub(crate) const SUBKEYEVENT: i64 = 1 << 15;
 pub(crate) const SUBKEYSPACE_ITEM: i64 = 1 << 16;
 /// V: publish the changed fields of hashes on `__subkeyspaceevent@<db>__` channels.
 pub(crate) const SUBKEYSPACE_EVENT: i64 = 1 << 17;
+/// o: a value was replaced as a whole. Not part of [`ALL`].
+pub(crate) const OVERWRITTEN: i64 = 1 << 18;
+/// c: it was replaced by one of another type. Not part of [`ALL`].
+pub(crate) const TYPE_CHANGED: i64 = 1 << 19;
 /// The channels that name fields. It is also the class of their events.
 pub(crate) const FIELD_CHANNELS: i64 = SUBKEYSPACE | SUBKEYEVENT | SUBKEYSPACE_ITEM | SUBKEYSPACE_EVENT;
 /// All channels. Nothing is published unless one of them is on.
 pub(crate) const CHANNELS: i64 = KEYSPACE | KEYEVENT | FIELD_CHANNELS;
-/// A: every class except new keys and misses.
+/// A: every class of changes by a command's name, of expiry and of eviction.
 pub const ALL: i64 = GENERIC | STRING | LIST | SET | HASH | SORTED_SET | EXPIRED | EVICTED | STREAM | MODULE;
 
 /// The letters in the order of CONFIG GET.
-const LETTERS: [(char, i64); 18] = [
+const LETTERS: [(char, i64); 20] = [
     ('g', GENERIC),
     ('$', STRING),
     ('l', LIST),
@@ -59,6 +63,8 @@ const LETTERS: [(char, i64); 18] = [
     ('t', STREAM),
     ('d', MODULE),
     ('n', NEW_KEY),
+    ('o', OVERWRITTEN),
+    ('c', TYPE_CHANGED),
     ('K', KEYSPACE),
     ('E', KEYEVENT),
     ('m', KEY_MISS),
@@ -95,6 +101,7 @@ mod tests {
             ("Kg$lshzxetd", "AK"),
             ("mE", "Em"),
             ("nKA", "AnK"),
+            ("Ecnog$", "g$nocE"),
             ("xElg", "glxE"),
             ("VITSmh", "hmSTIV"),
         ] {

@@ -5,14 +5,13 @@
 use super::table::{Id, Kind};
 use super::{id, notify};
 
-/// Letters of `notify-keyspace-events` for events that are not published: those of arrays, of overwritten keys,
-/// and of changed types.
-const OTHER_EVENTS: [char; 3] = ['a', 'o', 'c'];
+/// The letter of `notify-keyspace-events` for the events of arrays, which Shoal does not have.
+const ARRAY_EVENTS: char = 'a';
 
 /// The value that stands in for `given`, which the directive has refused; `None` if that is simply wrong.
 pub(super) fn nearest(id: Id, given: &str) -> Option<String> {
     if id == id::NOTIFY_KEYSPACE_EVENTS {
-        return Some(given.replace(OTHER_EVENTS, "")).filter(|letters| notify::parse(letters).is_some());
+        return Some(given.replace(ARRAY_EVENTS, "")).filter(|letters| notify::parse(letters).is_some());
     }
     let lower = given.to_ascii_lowercase();
     let nearest = match (id.name(), lower.as_str()) {

@@ -147,6 +147,23 @@ pub const GROUPS: &[Group] = &[
     cluster::REPLICATION,
 ];
 
+/// Whether the directive with this `name` says how keys are stored, evicted, saved or announced, or how long a script may hold them.
+/// In proxy mode that is up to the servers.
+pub(crate) fn concerns_data(name: &str) -> bool {
+    const GROUPS: [Group; 4] = [data::MEMORY, data::LAZY_FREE, data::DEFRAGMENTATION, data::ENCODINGS];
+    const OTHERS: [&str; 7] = [
+        "busy-reply-threshold",
+        "notify-keyspace-events",
+        "save",
+        "appendonly",
+        "appendfsync",
+        "min-replicas-to-write",
+        "min-replicas-max-lag",
+    ];
+    let mut names = GROUPS.iter().flat_map(|group| group.rows).map(|row| row.name).chain(OTHERS);
+    Id::find(name).is_some_and(|id| names.any(|name| name == id.name()))
+}
+
 /// Number of directives.
 pub const COUNT: usize = {
     let (mut group, mut rows) = (0, 0);

@@ -402,6 +402,14 @@ impl Config {
         self.upstreams_with(&self.named_caches(), |_| None)
     }
 
+    /// The set of databases whose caches say `upstream=none`.
+    pub(crate) fn without_upstream(&self) -> u64 {
+        let caches = self.named_caches();
+        let own =
+            caches.iter().filter(|it| it.upstream.0.get(id::UPSTREAM.name()).is_some_and(String::is_empty));
+        own.fold(0, |set, cache| set | 1 << cache.db)
+    }
+
     /// [`Config::upstreams`] as they would be with these `caches`, and with the valid values that are `given` for directives.
     pub(crate) fn upstreams_with<'a>(
         &self,

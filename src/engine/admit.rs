@@ -21,7 +21,7 @@ use super::client::{Client, Ending};
 use super::context::{Flow, RequestContext};
 use super::error::{self, CmdError};
 use super::run::{multi, script_run};
-use super::table::command::{Command, flag};
+use super::table::command::{Command, Group, flag};
 use super::table::facts::Fact;
 use super::table::{self, Row};
 use super::{pubsub, record, settle};
@@ -121,7 +121,11 @@ fn check(
         return Ok(row);
     }
     if features.any(Features::MULTI) && command.flags.has(flag::NO_MULTI) {
-        return Err(error::NOT_IN_MULTI.into());
+        return Err(Stop::Refuse(match command.group {
+            Group::Transactions if command.is(Fact::Watches) => error::WATCH_IN_MULTI,
+            Group::Transactions => error::NESTED_MULTI,
+            _ => error::NOT_IN_MULTI,
+        }));
     }
     // This precedes the login, as a load balancer may have no password.
     if command.is(Fact::HealthCheck) {
@@ -198,7 +202,7 @@ fn commands<'a>(
 pub(crate) fn reject(context: &mut RequestContext, args: Args, error: &CmdError) -> Flow {
     context.client.request.progress = None;
     if let Some(multi) = &mut context.client.multi {
-        multi.aborted = true;
+        multi.aborted |= ![error::NESTED_MULTI, error::WATCH_IN_MULTI].contains(error);
     }
     let row = table::find_any_count(args);
     if let Some(row) = row {

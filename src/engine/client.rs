@@ -6,6 +6,7 @@
 
 mod caller;
 pub mod client_filter;
+pub(crate) mod fieldsets;
 pub mod job;
 pub(crate) mod other_clients;
 mod request;
@@ -50,6 +51,8 @@ pub struct Multi {
     pub aborted: bool,
     /// The database in which the next queued command will run.
     pub db: usize,
+    /// How the queued commands will change the connection's fieldsets.
+    pub(crate) fieldsets: Option<Box<fieldsets::Planned>>,
 }
 
 /// The keys a connection watches.
@@ -152,6 +155,8 @@ pub struct Client {
     pub subscriptions: Subscriptions,
     /// The settings of CLIENT TRACKING.
     pub tracking: Option<Tracked>,
+    /// What it has prepared with HIMPORT.
+    pub(crate) fieldsets: Option<Box<fieldsets::Fieldsets>>,
     /// The partitions it may have written to, for WAIT.
     pub written: PartitionSet,
     /// Number of commands run for it.
@@ -235,6 +240,7 @@ impl Client {
             is_unpaused: false,
             subscriptions: Subscriptions::default(),
             tracking: None,
+            fieldsets: None,
             written: PartitionSet::default(),
             commands: 0,
             screening: Default::default(),
@@ -393,7 +399,7 @@ impl Client {
             [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| self.subscriptions.len(kind)).iter().sum();
         let waiter = self.request.blocked.as_ref().map(|blocked| &blocked.waiter);
         let blocked = waiter.map_or(0, |waiter| waiter.request.memory() + NAME * waiter.keys.len());
-        let queued = multi + blocked;
+        let queued = multi + blocked + self.fieldsets.as_ref().map_or(0, |fieldsets| fieldsets.bytes());
         queued + NAME * (self.watching.keys.len() + subscriptions) + PREFIX * prefixes
     }
 

@@ -97,6 +97,9 @@ pub const OVERFLOW: CmdError = CmdError::new("ERR increment or decrement would o
 pub const DECR_OVERFLOW: CmdError = CmdError::new("ERR decrement would overflow");
 /// The index is out of range.
 pub const OUT_OF_RANGE: CmdError = CmdError::new("ERR index out of range");
+/// MULTI and WATCH inside MULTI. Unlike other refusals, these do not abort the transaction.
+pub(crate) const NESTED_MULTI: CmdError = CmdError::new("ERR MULTI calls can not be nested");
+pub(crate) const WATCH_IN_MULTI: CmdError = CmdError::new("ERR WATCH inside MULTI is not allowed");
 /// The command is not allowed inside MULTI.
 pub const NOT_IN_MULTI: CmdError = CmdError::new("ERR Command not allowed inside a transaction");
 /// The key does not exist.

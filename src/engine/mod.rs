@@ -96,6 +96,11 @@ fn call_by_own_name(
     if !HAS_LUA && admit::lua::is_needed(context, row.command) {
         return admit::reject(context, args, &admit::lua::missing());
     }
+    if row.command.is(Fact::Completed)
+        && let Some(flow) = call_completed(context, features, row, args)
+    {
+        return flow;
+    }
     let flags = row.command.flags;
     let reply = settle::Reply::begin(context);
     let flow = if features.any(Features::MULTI) && !flags.has(flag::RUNS_IN_MULTI) {
@@ -128,6 +133,19 @@ fn call_by_own_name(
         reply.end(context, Some(row));
     }
     flow
+}
+
+/// Runs the request that the connection makes of this one; `None` if there is nothing to add.
+#[inline(never)]
+fn call_completed(context: &mut RequestContext, features: Features, row: &Row, args: Args) -> Option<Flow> {
+    let completed = match (row.command.inspect.complete)(context.state, context.client, args) {
+        Ok(completed) => completed?,
+        Err(error) => return Some(admit::reject(context, args, &error)),
+    };
+    let args = completed.as_args();
+    context.client.request.len = None;
+    let features = features.with(Features::PROCESS_LIMIT, admit::process::is_concerned(args));
+    Some(call_by_own_name(context, features, args, &Prefetched::default()))
 }
 
 /// What a single command and EXEC do differently in [`under_locks`]. Each method returns `None` if the request goes on.

@@ -347,6 +347,7 @@ impl Node {
             }
         }));
         report_stop();
+        self.state.upstreams.note_stop();
         self.stop();
         self.join();
         // Scripts that stop redis-server wait for these words.

@@ -11,7 +11,6 @@ use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::replication::restored::{self, Description};
-use crate::store::rdb::Leniency;
 use crate::store::rdb::file::{FileReader, Item};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -41,9 +40,7 @@ fn paths(path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 fn description(path: &Path, cluster: u64) -> Result<Option<Description>, String> {
     let failed = |why: &dyn std::fmt::Display| format!("cannot load {}: {why}", path.display());
     let input = BufReader::new(File::open(path).map_err(|error| failed(&error))?);
-    let leniency = Leniency { any_version: true, any_checksum: true };
-    let mut reader =
-        FileReader::open_leniently(input, leniency).map_err(|error| failed(&error))?.skipping_unknown(true);
+    let mut reader = FileReader::open(input).map_err(|error| failed(&error))?;
     // The field precedes the libraries and the keys.
     while let Some(Item::Aux { name, value }) = reader.next_field().map_err(|error| failed(&error))? {
         if name == restored::FIELD {

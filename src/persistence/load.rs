@@ -19,7 +19,6 @@ use crate::state::search;
 use crate::state::snapshots::Load;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
-use crate::store::rdb::Leniency;
 use crate::store::rdb::file::{Access, Batch, FileError, FileReader, Item, Key, indexes, quoted, tombstones};
 use crate::store::table::Keyed;
 use crossbeam::channel::{Sender, bounded};
@@ -92,9 +91,8 @@ pub(super) fn probe(state: &State, input: impl BufRead) -> Result<(), String> {
 
 /// A reader of `input` that is as strict as the directives say.
 fn reader<R: BufRead>(state: &State, input: R) -> Result<FileReader<R>, String> {
-    let any_version = state.config.choice(id::RDB_VERSION_CHECK) == "relaxed";
-    let leniency = Leniency { any_version, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
-    let reader = FileReader::open_leniently(input, leniency).map_err(|error| error.to_string())?;
+    let reader = FileReader::open(input).map_err(|error| error.to_string())?;
+    let reader = reader.verifying(state.config.flag(id::RDBCHECKSUM));
     Ok(reader.skipping_unknown(state.config.flag(id::SKIP_UNKNOWN_TYPES)))
 }
 

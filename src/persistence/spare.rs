@@ -14,7 +14,6 @@ use crate::state::replication::restored::{self, Description, Restored, Source};
 use crate::state::stats::WorkerStats;
 use crate::state::{State, unix_ms};
 use crate::store::db::Tombstone;
-use crate::store::rdb::Leniency;
 use crate::store::rdb::file::{Access, FileReader, Item, Key, tombstones};
 use crate::store::table::Keyed;
 use std::error::Error;
@@ -90,11 +89,11 @@ fn read(
     let mut copies: VecMap<_, _> =
         numbers.iter().map(|at| (*at, Dbs::new(keyspace.max_databases()))).collect();
     let mut description = Description::of_all(keyspace.sharding().unsharded);
-    // The file that the cluster was founded with may have been loaded with these.
-    let leniency = Leniency { any_version: true, any_checksum: !state.config.flag(id::RDBCHECKSUM) };
     let input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
-    let mut reader = FileReader::open_leniently(input, leniency)
+    // The file that the cluster was founded with may have been loaded so.
+    let mut reader = FileReader::open(input)
         .map_err(|error| error.to_string())?
+        .verifying(state.config.flag(id::RDBCHECKSUM))
         .skipping_unknown(true);
     while let Some(item) = super::load::next_item(state, &mut reader).map_err(|error| error.to_string())? {
         let mut keys = Vec::new();

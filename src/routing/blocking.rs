@@ -122,6 +122,9 @@ impl<'a, 'p> Wait<'a, 'p> {
             self.is_split |= shape::is_split(state, db, self.tries.command, self.tries.request.as_args());
             let attempt = match self.shape {
                 Shape::Pop if self.is_split => erased(self.pop(ready.unwrap_or_default())),
+                Shape::Budgeted if self.is_split => {
+                    erased(self.read_within_budget(ready.unwrap_or_default()))
+                }
                 Shape::Read if self.is_split => erased(self.read()),
                 _ => erased(self.whole()),
             };
@@ -174,7 +177,7 @@ impl<'a, 'p> Wait<'a, 'p> {
     async fn begin(&mut self, may_block: bool) -> Result<(), Ended> {
         match self.shape {
             _ if !self.is_split => self.whole().await,
-            Shape::Whole => self.whole().await,
+            Shape::Whole | Shape::Budgeted => self.whole().await,
             Shape::Move => {
                 if self.first_look().await?.ready.is_empty() {
                     return Ok(());
@@ -258,6 +261,13 @@ impl<'a, 'p> Wait<'a, 'p> {
             }
         }
         Ok(())
+    }
+
+    /// Reads all streams in one request, as they share a budget. `ready` has the indexes of those that were reported to have news.
+    async fn read_within_budget(&mut self, ready: Vec<usize>) -> Result<(), Ended> {
+        self.whole().await?;
+        // Only an attempt on one stream lets its guest sleep again.
+        self.pop(ready).await
     }
 
     /// Reads all streams, not only the ready ones, so that a reader woken by a transaction sees all its entries.

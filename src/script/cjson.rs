@@ -8,6 +8,9 @@ use mlua::{Lua, Result, Table, Value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
+/// The field of a metatable that marks arrays. The registry has such a metatable under the same name.
+pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
+
 /// The settings that a script can change until it ends.
 #[derive(Default)]
 pub struct Settings {
@@ -21,6 +24,8 @@ pub struct Settings {
     /// How to encode NaN and infinity: 0 is an error, 1 as is, 2 as null.
     encode_invalid: AtomicI64,
     decode_invalid: AtomicBool,
+    /// Whether decoded arrays get a metatable, by which they are encoded as arrays even when empty.
+    marks_arrays: AtomicBool,
 }
 
 impl Settings {
@@ -35,6 +40,7 @@ impl Settings {
         self.keep_buffer.store(true, Relaxed);
         self.encode_invalid.store(0, Relaxed);
         self.decode_invalid.store(true, Relaxed);
+        self.marks_arrays.store(false, Relaxed);
     }
 }
 
@@ -122,6 +128,11 @@ fn limits(lua: &Lua, json: &Table, settings: &Arc<Settings>) -> Result<()> {
             2 => Value::String(lua.create_string("null")?),
             on => Value::Boolean(on == 1),
         })
+    })?;
+    let with = Arc::clone(settings);
+    define(lua, json, "decode_array_with_array_mt", move |_, args| {
+        set_flag(args.front(), &with.marks_arrays, 1, "decode_array_with_array_mt")?;
+        Ok(with.marks_arrays.load(Relaxed))
     })?;
     let with = Arc::clone(settings);
     define(lua, json, "decode_invalid_numbers", move |_, args| {
@@ -245,6 +256,9 @@ fn encode_byte(byte: u8, out: &mut Vec<u8>) {
 
 /// The length of the table on top of the stack if it is an array; `None` if it is an object.
 fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<i64>> {
+    if stack.has_mark(ARRAY_MARK)? {
+        return Ok(Some(stack.table_len() as i64));
+    }
     let (mut max, mut items, mut is_array) = (0i64, 0i64, true);
     stack.each_field(|stack| {
         match stack.get(-2) {
@@ -543,6 +557,9 @@ impl Parser<'_> {
 
     /// Reads the rest of an array into the table on top of the stack.
     fn array(&mut self) -> Outcome<()> {
+        if self.settings.marks_arrays.load(Relaxed) {
+            self.stack.mark(ARRAY_MARK)?;
+        }
         let mut next = self.token();
         if let Token::ArrayEnd = next.0 {
             return Ok(());

@@ -93,7 +93,8 @@ impl Vm {
         strings::define(&lua, &globals.raw_get("string")?)?;
         let handler = shim::create(&lua, |lua, args| Ok(handle_error(lua, args)?))?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE);
-        let (front, globals, load_only): (Table, Table, Function) = prelude.call(())?;
+        let (front, globals, load_only, array_mark): (Table, Table, Function, Table) = prelude.call(())?;
+        lua.set_named_registry_value(cjson::ARRAY_MARK, array_mark)?;
         lua.set_globals(front)?;
         let runner = Runner::new(&lua, &handler, &globals)?;
         Ok(Vm { lua, runner, load_only, json, random, _meter: meter })

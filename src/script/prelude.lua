@@ -2,7 +2,7 @@
 --
 -- A protected table is shown through an empty one (a "front") that finds everything in it and refuses what would change it. The
 -- builtins that look at tables directly are replaced by ones that know fronts. Run once per virtual machine; answers the
--- globals that scripts get, the table behind them, and the function that restricts them for a library.
+-- globals that scripts get, the table behind them, the function that restricts them for a library, and cjson's mark for arrays.
 --
 -- Invariant: no function returns a table that is behind a front, and a front holds nothing itself.
 local error, type, tostring = error, type, tostring
@@ -130,4 +130,4 @@ local function load_only(on)
   front_meta.__index = on and loading or real
 end
 
-return front, real, load_only
+return front, real, load_only, protect({ __is_cjson_array = true })

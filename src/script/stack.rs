@@ -198,6 +198,44 @@ impl Stack {
         Ok(())
     }
 
+    /// The length of the table on top, as `#` gives it.
+    pub fn table_len(&self) -> usize {
+        // SAFETY: the state is valid, and no metamethod is called.
+        unsafe { ffi::lua_objlen(self.0, -1) }
+    }
+
+    /// Gives the table on top the metatable that the registry has under this `name`.
+    pub fn mark(&mut self, name: &str) -> Outcome<()> {
+        assert_eq!(self.get(-1), Plain::Table);
+        self.push(Plain::Text(name.as_bytes()))?;
+        // SAFETY: the name is replaced by a table or nil, which is then taken off as the metatable of the table below.
+        unsafe {
+            ffi::lua_rawget(self.0, ffi::LUA_REGISTRYINDEX);
+            ffi::lua_setmetatable(self.0, -2);
+        }
+        Ok(())
+    }
+
+    /// Whether the table on top is [marked](Stack::mark), or has a metatable of the script's own whose field of this `name` is true.
+    pub fn has_mark(&mut self, name: &str) -> Outcome<bool> {
+        self.reserve(1)?;
+        // SAFETY: the state is valid, and there is space for the metatable.
+        if unsafe { ffi::lua_getmetatable(self.0, -1) } == 0 {
+            return Ok(false);
+        }
+        self.push(Plain::Text(name.as_bytes()))?;
+        self.copy(-1)?;
+        // SAFETY: the name is twice on top of the metatable, and each lookup replaces one. All three are then taken off.
+        unsafe {
+            ffi::lua_rawget(self.0, ffi::LUA_REGISTRYINDEX);
+            ffi::lua_insert(self.0, -2);
+            ffi::lua_rawget(self.0, -3);
+            let has_mark = ffi::lua_toboolean(self.0, -1) != 0 || ffi::lua_rawequal(self.0, -2, -3) != 0;
+            ffi::lua_pop(self.0, 3);
+            Ok(has_mark)
+        }
+    }
+
     /// Visits the fields of the table on top: `visit` finds the key at -2 and the value at -1, and leaves them
     /// there.
     pub fn each_field(&mut self, mut visit: impl FnMut(&mut Stack) -> Outcome<()>) -> Outcome<()> {

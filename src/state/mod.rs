@@ -189,7 +189,7 @@ impl State {
         let upstreams = upstream::Upstreams::new(switches());
         let configured = config.upstreams().unwrap_or_default();
         let warm = warm::Warm::new(&configured);
-        upstreams.configure(configured);
+        upstreams.configure(configured, config.without_upstream());
         let state = State {
             acl,
             caches,

@@ -3,6 +3,8 @@
 //! The directives are the source of this (`config/upstream.rs`). The connections belong to the workers (`upstream/`).
 
 mod addresses;
+pub(crate) mod description;
+pub(crate) mod ejections;
 
 use super::caches::bit;
 use super::clients::Mail;
@@ -13,6 +15,8 @@ use crate::config::features::{Features, Switches};
 use crate::config::upstream::{Kind, Mode, Server, Settings};
 use crate::tls::TlsConnector;
 use addresses::Addresses;
+use description::{Description, Subject};
+use ejections::Ejections;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,6 +35,8 @@ pub(crate) struct ServerStats {
     pub answered: AtomicU64,
     /// Requests that it has not answered, or that could not be sent.
     pub failed: AtomicU64,
+    /// How long its answers have taken lately, in µs.
+    pub latency_us: AtomicU64,
     /// Connections that have been opened.
     pub connects: AtomicU64,
     /// Whether the last request has failed.
@@ -70,6 +76,16 @@ impl ServerStats {
         is_change
     }
 
+    /// Notes how long an answer has taken.
+    pub(crate) fn note_latency(&self, time: Duration) {
+        /// An answer counts for one part in so many.
+        const SMOOTHING: u64 = 8;
+        let (before_us, time_us) = (self.latency_us.load(Relaxed), time.as_micros() as u64);
+        let mean_us =
+            if before_us == 0 { time_us } else { (before_us * (SMOOTHING - 1) + time_us) / SMOOTHING };
+        self.latency_us.store(mean_us, Relaxed);
+    }
+
     /// Whether all requests have failed for this `time`.
     pub(crate) fn has_failed_for(&self, time: Duration) -> bool {
         self.is_failing.load(Acquire)
@@ -93,6 +109,9 @@ impl ServerStats {
     }
 }
 
+/// What the servers have said, and when they were last asked, as Unix time in ms.
+type Survey = (Arc<Description>, i64);
+
 /// The servers of one or more databases.
 pub(crate) struct Upstream {
     pub settings: Settings,
@@ -102,13 +121,32 @@ pub(crate) struct Upstream {
     /// Whether the servers take only commands on keys, as other proxies do, and until when that need not be found out.
     is_limited: AtomicBool,
     pub probed_until_ms: AtomicI64,
+    /// The id of the node of a Redis Cluster at which messages are published and awaited.
+    pub messenger: Mutex<String>,
+    /// By [`Subject`].
+    descriptions: Mutex<[Option<Survey>; 2]>,
+    /// By database. They outlast other settings for the same servers.
+    ejections: Arc<Mutex<BTreeMap<usize, Arc<Ejections>>>>,
 }
 
 impl Upstream {
-    fn new(settings: Settings) -> Upstream {
-        let (stats, health_changes, is_limited) = Default::default();
+    /// `before` is what its database has had so far.
+    fn new(settings: Settings, before: Option<&Upstream>) -> Upstream {
+        let (stats, health_changes, is_limited, descriptions) = Default::default();
+        let same = before.filter(|before| settings.ejects && before.settings.servers == settings.servers);
+        let ejections = same.map(|same| Arc::clone(&same.ejections)).unwrap_or_default();
+        let messenger = Mutex::new(before.map(|before| before.messenger.lock().clone()).unwrap_or_default());
         let probed_until_ms = AtomicI64::new(if settings.kind == Kind::Redis { 0 } else { i64::MAX });
-        let upstream = Upstream { settings, stats, health_changes, is_limited, probed_until_ms };
+        let upstream = Upstream {
+            settings,
+            stats,
+            health_changes,
+            is_limited,
+            probed_until_ms,
+            messenger,
+            descriptions,
+            ejections,
+        };
         for address in upstream.settings.servers.iter().map(Server::address) {
             upstream.stats(address);
         }
@@ -118,6 +156,49 @@ impl Upstream {
     /// How often a server has gone down or come back.
     pub(crate) fn health_changes(&self) -> u64 {
         self.health_changes.load(Acquire)
+    }
+
+    /// What the servers have last said on a `subject`.
+    pub(crate) fn description(&self, subject: Subject) -> Option<Arc<Description>> {
+        self.descriptions.lock()[subject as usize].as_ref().map(|(description, _)| Arc::clone(description))
+    }
+
+    /// Whether the caller is to ask them, as that was last done over `lifetime_ms` ago. Others go on with what is known meanwhile.
+    pub(crate) fn claim_survey(&self, subject: Subject, lifetime_ms: u64) -> bool {
+        let Some((_, asked_ms)) = &mut self.descriptions.lock()[subject as usize] else { return true };
+        let is_due = unix_ms().abs_diff(*asked_ms) > lifetime_ms;
+        if is_due {
+            *asked_ms = unix_ms();
+        }
+        is_due
+    }
+
+    pub(crate) fn note_description(&self, subject: Subject, new: Description) {
+        self.descriptions.lock()[subject as usize] = Some((Arc::new(new), unix_ms()));
+    }
+
+    pub(crate) fn ejections(&self, db: usize) -> Arc<Ejections> {
+        Arc::clone(self.ejections.lock().entry(db).or_default())
+    }
+
+    /// The addresses of the servers that any database has ejected.
+    pub(crate) fn ejected(&self) -> Vec<String> {
+        let all = self.ejections.lock();
+        all.values().flat_map(|own| own.ejected()).map(|at| self.settings.servers[at].address()).collect()
+    }
+
+    /// Warns of the servers that have missed changes of database `db`, which are now forgotten for this `reason`.
+    fn warn_of_old_values(&self, db: usize, reason: &str) {
+        let all = self.ejections.lock();
+        // The settings of the last database hold for all further ones.
+        let databases = all.iter().filter(|(own, _)| (**own).min(MAX_CACHES) == db);
+        for (db, at) in databases.flat_map(|(db, own)| own.outdated().into_iter().map(move |at| (db, at))) {
+            tracing::warn!(
+                "{} is ejected, and has old values of keys that were changed meanwhile in database {db}. They can no longer be \
+                 deleted, as {reason}: flush that server before it is used again",
+                self.settings.servers[at].address()
+            );
+        }
     }
 
     /// The statistics of the server at `address`.
@@ -143,6 +224,9 @@ pub(crate) struct Upstreams {
     warm: AtomicU64,
     proxied: AtomicU64,
     proxied_to_redis: AtomicU64,
+    /// The databases whose keys stay here although clients may take them for the servers', until that has been logged.
+    unexpected: AtomicU64,
+    warned: AtomicU64,
     /// By database; the last stands for all further ones.
     all: RwLock<Vec<Option<Arc<Upstream>>>>,
     version: EventCount,
@@ -155,17 +239,18 @@ impl Upstreams {
         Upstreams { switches, ..Upstreams::default() }
     }
 
-    /// Takes over the settings of each database.
-    pub(crate) fn configure(&self, configured: Vec<Option<Settings>>) {
+    /// Takes over the settings of each database, and the set of those that are `declared` to have no servers.
+    pub(crate) fn configure(&self, configured: Vec<Option<Settings>>, declared: u64) {
         let mut all = self.all.write();
-        let mut known: Vec<Arc<Upstream>> = all.drain(..).flatten().collect();
+        let before = std::mem::take(&mut *all);
+        let mut known = Vec::from_iter(before.iter().flatten().cloned());
         let (mut warm, mut proxied) = (0, 0);
         for (db, settings) in configured.into_iter().enumerate() {
             all.push(settings.map(|settings| {
                 *if settings.mode == Mode::Warm { &mut warm } else { &mut proxied } |= bit(db);
                 let same = known.iter().find(|known| known.settings == settings).cloned();
                 same.unwrap_or_else(|| {
-                    known.push(Arc::new(Upstream::new(settings)));
+                    known.push(Arc::new(Upstream::new(settings, before.get(db).and_then(Option::as_deref))));
                     Arc::clone(&known[known.len() - 1])
                 })
             }));
@@ -173,11 +258,43 @@ impl Upstreams {
         if proxied != 0 {
             self.switches.set(Features::PROXY, true);
         }
+        let is_proxy = proxied & bit(0) != 0;
+        let known = proxied | warm | declared | self.warned.load(Relaxed);
+        self.unexpected.store(if is_proxy { !known } else { 0 }, Relaxed);
+        for (db, old) in before.iter().enumerate().filter_map(|(db, old)| Some((db, old.as_ref()?))) {
+            let new = all.get(db).and_then(Option::as_ref);
+            if !new.is_some_and(|new| Arc::ptr_eq(&new.ejections, &old.ejections)) {
+                old.warn_of_old_values(db, "its pool has changed");
+            }
+        }
         self.warm.store(warm, Relaxed);
         self.proxied.store(proxied, Relaxed);
         self.proxied_to_redis.store(before_redis(&all), Relaxed);
         self.is_on.store(warm | proxied != 0, Release);
         self.version.increase();
+    }
+
+    /// Tells the operator of the deletions that ejected servers now miss for good.
+    pub(crate) fn note_stop(&self) {
+        for (db, upstream) in self.all.read().iter().enumerate() {
+            if let Some(upstream) = upstream {
+                upstream.warn_of_old_values(db, "this node stops");
+            }
+        }
+    }
+
+    /// Notes a write to database `db`, which is not in proxy mode.
+    #[inline]
+    pub(crate) fn note_own_write(&self, db: usize) {
+        if self.unexpected.load(Relaxed) & bit(db) != 0
+            && self.unexpected.fetch_and(!bit(db), Relaxed) & bit(db) != 0
+        {
+            self.warned.fetch_or(bit(db), Relaxed);
+            tracing::warn!(
+                "a client writes to database {db}, which has no upstream servers: its keys stay in Shoal's own memory, and are lost \
+                 in a restart unless they are saved. Set `databases 1` to refuse that, or declare a cache with db={db} upstream=none"
+            );
+        }
     }
 
     /// Notes that the servers of an `upstream` take only commands on keys.

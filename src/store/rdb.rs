@@ -24,6 +24,7 @@ mod modules;
 mod read;
 mod room;
 mod streams;
+mod templates;
 mod write;
 
 use std::borrow::Cow;
@@ -57,7 +58,9 @@ const CONSUMERS_VERSION: u16 = 11;
 const RELEASED_VERSION: u16 = 14;
 /// Valkey's first version that supports hashes with expiring fields.
 const VALKEY_VERSION: u16 = 80;
-/// The newest version that can be read.
+/// Redis's first version with template hashes. From it on, a checksum of 0 in a dump means that there is none.
+const TEMPLATES_VERSION: u16 = 15;
+/// The newest version of a dump that is read without [leniency](Leniency::any_version).
 const NEWEST_VERSION: u16 = 81;
 /// About what an element of a block takes in a table, besides its bytes.
 const ELEMENT_BYTES: usize = 64;
@@ -106,6 +109,11 @@ mod kind {
     pub const STREAM_5: u8 = 27;
     /// The arrays of Redis 8.8, which Shoal lacks.
     pub const ARRAY: u8 = 28;
+    /// The template hashes of Redis 8.10, small and large: with their names in a dump, and with a template's id in a file.
+    pub const TEMPLATE_PACK: u8 = 29;
+    pub const TEMPLATE_PACK_BY_ID: u8 = 30;
+    pub const TEMPLATE: u8 = 31;
+    pub const TEMPLATE_BY_ID: u8 = 32;
 }
 
 /// Whether this is the dump of a stream.
@@ -183,7 +191,9 @@ fn split_footer(payload: &[u8], leniency: Leniency) -> Option<(&[u8], u16)> {
     let (signed, checksum) = payload.split_last_chunk()?;
     let (body, version) = signed.split_last_chunk()?;
     let version = u16::from_le_bytes(*version);
-    let is_intact = leniency.any_checksum || CRC64.checksum(signed) == u64::from_le_bytes(*checksum);
+    let checksum = u64::from_le_bytes(*checksum);
+    let has_none = checksum == 0 && (TEMPLATES_VERSION..VALKEY_VERSION).contains(&version);
+    let is_intact = leniency.any_checksum || has_none || CRC64.checksum(signed) == checksum;
     let is_known = version > 0 && (version <= NEWEST_VERSION || leniency.any_version);
     (is_intact && is_known).then_some((body, version))
 }
@@ -356,6 +366,9 @@ fn read_value_of(kind: u8, reader: &mut Reader<'_>, version: u16, limits: &Limit
                 let _earliest_ms = reader.time_ms()?;
             }
             Object::Hash(read_expiring_listpack_redis(reader, limits)?)
+        }
+        kind::TEMPLATE_PACK | kind::TEMPLATE if !from_valkey => {
+            Object::Hash(templates::read(kind, reader, limits)?)
         }
         _ => return None,
     }))

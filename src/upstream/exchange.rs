@@ -6,7 +6,7 @@
 //! Invariant: a write that may have run is never sent again.
 
 use super::pool::{Pool, Target};
-use super::slots::{REFRESH_INTERVAL, Slots};
+use super::slots::{MESSAGES, REFRESH_INTERVAL, Slots};
 use super::{discovery, replicas};
 use crate::client::Info;
 use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
@@ -150,6 +150,12 @@ impl Exchange {
         self.dialect
     }
 
+    /// Where a request for `key` goes that has this `effect`.
+    #[inline]
+    pub(super) fn place(&self, key: &[u8], effect: Effect) -> Target {
+        if effect == Effect::Reads { self.pool.place(key) } else { self.pool.place_change(key, self.dialect) }
+    }
+
     /// The number that the next request gets.
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -237,7 +243,7 @@ impl Exchange {
         }
     }
 
-    /// [`Exchange::send`] to the first server of a pool that can be reached, or else to the owner of the first slot.
+    /// [`Exchange::send`] to the first server of a pool that can be reached, or else to the node that has the [messages](MESSAGES).
     pub(super) fn send_to_any(
         &mut self,
         expect: Expect,
@@ -245,7 +251,10 @@ impl Exchange {
         write: impl Fn(&mut Vec<u8>),
     ) -> usize {
         if self.pool.slots.is_some() {
-            return self.send(&Target::Slot(0), expect, effect, write);
+            self.pool.has_published.set(true);
+            // Under Sentinels it has the slot of all keys, so that it overtakes no retry of a write.
+            let slot = if self.pool.is_cluster() { MESSAGES } else { 0 };
+            return self.send(&Target::Slot(slot), expect, effect, write);
         }
         if self.pool.has_several() {
             let start = self.requests.len();

@@ -1,7 +1,7 @@
 //! The servers that a database stands in front of: where their keys are, and each worker's connections to them.
 //!
 //! A worker has one [`Pool`] for each such database, and talks to it in an [`Exchange`]. Nothing here is shared between
-//! threads but the settings and statistics (`state/upstream.rs`).
+//! threads but the settings, statistics and ejections (`state/upstream.rs`).
 
 mod discovery;
 mod exchange;
@@ -10,6 +10,7 @@ mod hash;
 mod placement;
 mod pool;
 pub(crate) mod proxy;
+mod readmission;
 mod replicas;
 mod slots;
 mod upkeep;

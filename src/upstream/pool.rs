@@ -3,7 +3,7 @@
 use super::placement::Placement;
 use super::proxy::KnownCommands;
 use super::slots::Slots;
-use super::upkeep;
+use super::{Exchange, readmission, upkeep};
 use crate::client::dialer::Dialer;
 use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
 use crate::client::role::RoleCheck;
@@ -14,6 +14,7 @@ use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::upstream::Upstream;
+use crate::state::upstream::ejections::{Change, Ejections};
 use crate::state::warm::ServerId;
 use crate::worker::tasks::spawn_local;
 use smallvec::{SmallVec, smallvec};
@@ -68,6 +69,10 @@ async fn close_when_replaced(state: Arc<State>, db: usize, upstream: Arc<Upstrea
     POOLS.with_borrow_mut(|pools| {
         pools.retain(|own, (_, pool)| *own != db || !Arc::ptr_eq(&pool.upstream, &upstream));
     });
+    // Only a pool readmits a server, and no request may come that would make the next one.
+    if !upstream.ejections(db).ejected().is_empty() {
+        pool(&state, db);
+    }
 }
 
 /// Where a request goes.
@@ -105,14 +110,19 @@ pub(crate) struct Pool {
     own_db: usize,
     db: usize,
     placement: RefCell<Placement>,
-    /// The count of [`Upstream::health_changes`] that the placement is for.
-    health_changes: Cell<u64>,
+    /// The placement on all servers, while some are ejected.
+    homes: RefCell<Option<Placement>>,
+    pub(super) ejections: Arc<Ejections>,
+    /// The count of [`Upstream::health_changes`] and the version of the ejections that the placement is for.
+    placed_under: Cell<(u64, u64)>,
     /// Invariant: a server keeps its place.
     servers: RefCell<Vec<Server>>,
     /// What is known of a Redis Cluster, or from Sentinels.
     pub(super) slots: Option<Slots>,
     /// Tells subscribers that a slot or a host name leads to another server.
     pub(super) rearranged: watch::Sender<()>,
+    /// Whether it has sent a message. No redirection would tell that its server has left the cluster.
+    pub(super) has_published: Cell<bool>,
     /// Whether a server has answered in RESP2 where RESP3 was asked for.
     pub(super) lacks_resp3: Rc<Cell<bool>>,
     pub(super) commands: KnownCommands,
@@ -128,8 +138,11 @@ impl Pool {
             own_db: db,
             db: settings.db.unwrap_or(db),
             placement: RefCell::new(Placement::new(settings, (0..settings.servers.len()).collect())),
-            health_changes: Cell::new(0),
+            homes: RefCell::default(),
+            ejections: upstream.ejections(db),
+            placed_under: Cell::default(),
             rearranged: watch::Sender::new(()),
+            has_published: Cell::new(false),
             lacks_resp3: Rc::default(),
             commands: KnownCommands::default(),
             lossy_until_ms: RefCell::default(),
@@ -180,18 +193,60 @@ impl Pool {
         }
     }
 
-    /// Takes the servers that are down out of the placement, and puts the others back, if the settings ask for that.
+    /// Takes the servers that are down out of the placement, and puts back those that are readmitted, if the settings ask for that.
     #[inline]
-    fn eject(&self) {
-        if !self.settings().ejects {
-            return;
+    pub(super) fn eject(&self) {
+        if self.settings().ejects
+            && self.placed_under.get() != (self.upstream.health_changes(), self.ejections.version())
+        {
+            self.place_anew();
         }
-        let changes = self.upstream.health_changes();
-        if self.health_changes.replace(changes) != changes {
-            let (down, up): (Vec<_>, Vec<_>) =
-                (0..self.settings().servers.len()).partition(|at| self.server(*at).dialer.stats.is_down());
-            self.placement.replace(Placement::new(self.settings(), if up.is_empty() { down } else { up }));
+    }
+
+    #[cold]
+    fn place_anew(&self) {
+        let (settings, changes) = (self.settings(), self.upstream.health_changes());
+        let all = 0..settings.servers.len();
+        // A pool that has been replaced may never hear that a server is back, and would keep ejecting it for its successor too.
+        let is_present =
+            self.state.upstreams.of(self.own_db).is_some_and(|it| Arc::ptr_eq(&it, &self.upstream));
+        let down = all.clone().filter(|at| is_present && self.server(*at).dialer.stats.is_down());
+        let (version, members) = self.ejections.eject(all.len(), down);
+        self.placed_under.set((changes, version));
+        self.homes.replace((members.len() < all.len()).then(|| Placement::new(settings, all.collect())));
+        self.placement.replace(Placement::new(settings, members));
+    }
+
+    /// [`Pool::place`] for a request in this `dialect` that may change `key`. No other server must keep the old value.
+    #[inline]
+    pub(super) fn place_change(self: &Rc<Self>, key: &[u8], dialect: Dialect) -> Target {
+        loop {
+            self.eject();
+            let target = self.place(key);
+            let Some(home) = self.homes.borrow().as_ref().map(|homes| homes.server(key)) else {
+                return target;
+            };
+            let stand_in = self.resolve(target);
+            let change = Change {
+                key,
+                stand_in,
+                is_at_home: self.is_same(home, stand_in),
+                is_binary: dialect == Dialect::Binary,
+            };
+            let Ok(former) = self.ejections.note(self.placed_under.get().1, change) else { continue };
+            // An ejection also moves keys between the other servers, and with `modula` most of them.
+            for other in former.into_iter().chain([home]).filter(|other| !self.is_same(*other, stand_in)) {
+                if self.placement.borrow().members().contains(&other) {
+                    readmission::send_delete(&mut Exchange::new(Rc::clone(self), dialect), other, key);
+                }
+            }
+            return target;
         }
+    }
+
+    /// Whether the servers with these places are one, which may be configured under several names.
+    pub(super) fn is_same(&self, one: usize, other: usize) -> bool {
+        one == other || self.server(one).address == self.server(other).address
     }
 
     pub(super) fn is_cluster(&self) -> bool {

@@ -8,6 +8,7 @@
 mod bridge;
 mod foreign;
 mod guard;
+mod lookups;
 mod memcached;
 mod probe;
 mod pubsub;
@@ -15,6 +16,7 @@ mod redis;
 mod resp3;
 mod scan;
 mod session;
+mod survey;
 
 pub(super) use foreign::KnownCommands;
 pub(crate) use session::Session;
@@ -146,8 +148,13 @@ fn parts(exchange: &Exchange, numbers: std::ops::Range<usize>, effect: Effect) -
 }
 
 /// The places of `keys`, in groups with the same target, each in ascending order.
-fn by_target<'k>(pool: &Pool, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(Target, usize)> {
-    let mut placed: Vec<(Target, usize)> = keys.enumerate().map(|(at, key)| (pool.place(key), at)).collect();
+fn by_target<'k>(
+    exchange: &Exchange,
+    keys: impl Iterator<Item = &'k [u8]>,
+    effect: Effect,
+) -> Vec<(Target, usize)> {
+    let mut placed: Vec<(Target, usize)> =
+        keys.enumerate().map(|(at, key)| (exchange.place(key, effect), at)).collect();
     placed.sort_unstable();
     placed
 }
@@ -162,6 +169,10 @@ pub(crate) async fn answer(
 ) {
     if proxied.requests.is_empty() && worker.state.upstreams.need_probe(client.db) {
         Box::pin(probe::run(&worker.state, client.db)).await;
+    }
+    if let Some(subject) = proxied.subject {
+        Box::pin(survey::run(&worker.state, client.db, subject)).await;
+        client.pipeline.is_described = true;
     }
     if client.subscriptions.is_relayed() || !client.subscriptions.is_empty() {
         Box::pin(session.relay(&worker.state, client).settle()).await;
@@ -188,6 +199,10 @@ pub(crate) async fn answer(
                 .for_each(|_| writer.write(0, None, |_, _| Err(Fault::new("proxy mode has just ended"))));
             continue;
         };
+        if pool.ejections.holds.get() != 0 {
+            Box::pin(pool.ejections.holds.wait_for(|holds| holds == 0)).await;
+            pool.eject();
+        }
         let dialect = dialect(pool.settings().kind, &alike[0]);
         let mut exchange = Exchange::new(pool, dialect);
         // A module need not say that its command blocks.
@@ -376,6 +391,8 @@ impl Writer<'_> {
             if let Some(text) = reply.strip_prefix(b"-") {
                 stats.commands[row.id].failed.add(1);
                 state.count_error_in(stats, request.db, text, true);
+            } else {
+                lookups::count(state, stats, request, args, reply);
             }
             stats.note_calls(row.id, 1, nanos);
             self.client.commands += 1;
@@ -383,7 +400,10 @@ impl Writer<'_> {
             record::served(state, stats, &self.client.shared, row, args, cost);
             hot_keys::count(state, &self.client.shared, row.command, args, cost);
         } else if matches!(request.form, Form::Text | Form::Binary) {
-            memcached_errors::count(state, stats, request.db, self.out.since(last_part).unwrap_or(reply));
+            if !memcached_errors::count(state, stats, request.db, self.out.since(last_part).unwrap_or(reply))
+            {
+                lookups::count(state, stats, request, args, reply);
+            }
         } else if let Some(text) = reply.strip_prefix(b"-") {
             state.count_error_in(stats, request.db, text, true);
         }

@@ -29,11 +29,16 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 const EPOCH_LIFETIME: Duration = Duration::from_secs(10);
 /// After the first Sentinel has answered, a new pool waits for the others: a quarter of the timeout, and at most this.
 const MAX_GRACE: Duration = Duration::from_secs(2);
+/// A slot beyond all real ones, whose owner has the pool's plain messages. A cluster passes them to all its nodes, so any will do, and
+/// subscribers need not move with the keys.
+pub(super) const MESSAGES: u16 = u16::MAX;
 const SILENCE: &str = "no Sentinel or node of the upstream cluster answers";
 
 /// The map of a Redis Cluster. Nodes are given by their places in the pool.
 pub(super) struct Slots {
     owners: RefCell<Owners>,
+    /// The owner of [`MESSAGES`].
+    messenger: Cell<usize>,
     /// The last map, with the place of each primary.
     shards: RefCell<Vec<(usize, Shard)>>,
     /// Its epoch, and when that was last told.
@@ -59,6 +64,7 @@ impl Slots {
     pub(super) fn new(seeds: usize) -> Slots {
         Slots {
             owners: RefCell::new(Owners::new()),
+            messenger: Cell::new(0),
             shards: RefCell::default(),
             epoch: Cell::new((0, Instant::now())),
             nodes: RefCell::default(),
@@ -93,12 +99,14 @@ impl Slots {
 
     #[inline]
     pub(super) fn owner(&self, slot: u16) -> usize {
-        self.owners.borrow().of(slot)
+        if slot == MESSAGES { self.messenger.get() } else { self.owners.borrow().of(slot) }
     }
 
     /// Notes that `slot` has moved to `node`.
     pub(super) fn moved(&self, slot: u16, node: usize) {
-        self.owners.borrow_mut().moved(slot, node);
+        if slot != MESSAGES {
+            self.owners.borrow_mut().moved(slot, node);
+        }
     }
 
     /// Has the map asked for, unless that has just been done.
@@ -224,7 +232,10 @@ impl Slots {
         }
         let shards: Vec<_> =
             view.shards.into_iter().filter_map(|it| Some((pool.admit(&it.address)?, it))).collect();
-        if shards.is_empty() {
+        // A node that has been removed from its cluster knows only itself, and would be the only one asked from then on.
+        let is_outsider =
+            shards.iter().all(|(_, shard)| shard.slots.is_empty()) && !self.shards.borrow().is_empty();
+        if shards.is_empty() || is_outsider && pool.is_cluster() {
             return;
         }
         self.epoch.set((view.epoch, Instant::now()));
@@ -236,10 +247,26 @@ impl Slots {
             );
         }
         self.owners.borrow_mut().learn(shards.iter().map(|(node, shard)| (*node, shard)));
-        if self.shards.replace(shards) != *self.shards.borrow() {
+        let has_changed = self.shards.replace(shards) != *self.shards.borrow();
+        let messenger = self.choose_messenger(pool, &nodes);
+        if self.messenger.replace(messenger) != messenger || has_changed {
             pool.rearranged.send_replace(());
         }
         self.replace_nodes(pool, nodes, &view.failed);
+    }
+
+    /// The owner of [`MESSAGES`] among these `nodes`. All workers choose the same, so that PUBLISH counts the subscribers.
+    fn choose_messenger(&self, pool: &Pool, nodes: &[(usize, String)]) -> usize {
+        let mut chosen = pool.upstream.messenger.lock();
+        // A primary that fails is replaced by its cluster. Nothing would make a replica give way.
+        let may_stay = |node: usize| {
+            !pool.server(node).dialer.stats.is_failing.load(Relaxed) || self.primaries().contains(&node)
+        };
+        let kept = nodes.iter().find(|(node, id)| pool.is_cluster() && *id == *chosen && may_stay(*node));
+        let (node, id) =
+            kept.or_else(|| nodes.iter().find(|(node, _)| *node == self.owner(0))).unwrap_or(&nodes[0]);
+        chosen.clone_from(id);
+        *node
     }
 
     /// Takes over the `nodes` of a new map. The others are no longer shown, unless their ids are among the `failed` members.

@@ -2,7 +2,7 @@
 //! answers, a node that is back, a host name that leads elsewhere, and replicas.
 
 use super::pool::{Pool, Server};
-use super::{Dialect, Effect, Exchange, Target, replicas};
+use super::{Dialect, Effect, Exchange, Target, readmission, replicas};
 use crate::client::role::Role;
 use crate::state::unix_ms;
 use crate::worker::tasks::spawn_local;
@@ -31,6 +31,10 @@ pub(super) async fn run(pool: Weak<Pool>) {
         {
             spawn_local(check_role(Rc::clone(&pool), primary));
         }
+        if pool.settings().ejects {
+            pool.eject();
+            readmission::begin(&pool);
+        }
         if starts_round {
             visit_primaries(&pool);
             if let Some(slots) = &pool.slots {
@@ -45,7 +49,10 @@ pub(super) async fn run(pool: Weak<Pool>) {
 /// The map of a large cluster is costly, so it is asked for only where no redirection would correct it.
 fn needs_map(pool: &Pool, starts_round: bool) -> bool {
     !pool.is_cluster()
-        || starts_round && (pool.settings().reads_replicas || pool.rearranged.receiver_count() > 0)
+        || starts_round
+            && (pool.settings().reads_replicas
+                || pool.rearranged.receiver_count() > 0
+                || pool.has_published.get())
         || pool.primaries().into_iter().any(|node| pool.server(node).dialer.stats.is_failing.load(Relaxed))
 }
 

@@ -242,14 +242,9 @@ const KNOWN: &[Known] = &[
             let named = |name: &[u8]| request.get(1).is_some_and(|w| w.eq_ignore_ascii_case(name));
             let one_more = named(b"createconsumer") && (old.int(), new.int()) == (Some(1), Some(0));
             let few = |value: &Value| value.int().is_some_and(|n| n < 3);
-            let (old, new) = (without(old, &is_read_count), without(new, &is_read_count));
+            let (old, new) = (without(old, &is_as_in_redis_8), without(new, &is_as_in_redis_8));
             one_more || named(b"groups") && same(&old, &new, &|old, new| few(old) && few(new))
         },
-    },
-    Known {
-        against: REDIS_7,
-        why: "Shoal counts what a group has read and has yet to read as Redis 8 does",
-        seen: |request, old, new| same_stream(request, old, new, &is_read_count),
     },
     Known {
         against: VALKEY_9,
@@ -372,35 +367,18 @@ const KNOWN: &[Known] = &[
         seen: |_, old, new| same(old, new, &|old, new| numbers(old, new) == Some((0.0, 0.0))),
     },
     Known {
-        against: VALKEY_9,
-        why: "Shoal keeps the nodes of a stream in no tree, keeps no empty ones, and counts the lag and entries-read as Redis 8 does",
+        against: &[Reference::Redis7, Reference::Valkey9],
+        why: "Shoal keeps the nodes of a stream in no tree, keeps no empty ones, and has the lag, entries-read and further fields of Redis 8",
         seen: |request, old, new| {
             same_stream(request, old, new, &|name, value| {
-                begins(name, &["radix-tree-"]) || is_read_count(name, value)
+                begins(name, &["radix-tree-"]) || is_as_in_redis_8(name, value)
             })
         },
     },
     Known {
         against: REDIS_8,
-        why: "Shoal keeps no tree and no empty node; as older clients \
-              refuse fields that they do not know, it has the newer ones only where they say something",
-        seen: |request, old, new| {
-            let usual = [
-                ("idmp-duration", 100),
-                ("idmp-maxsize", 100),
-                ("pids-tracked", 0),
-                ("iids-tracked", 0),
-                ("iids-added", 0),
-                ("iids-duplicates", 0),
-                ("nacked-count", 0),
-            ];
-            same_stream(request, old, new, &|name, value| {
-                begins(name, &["radix-tree-"])
-                    || usual
-                        .iter()
-                        .any(|(field, usual)| begins(name, &[field]) && value.int() == Some(*usual))
-            })
-        },
+        why: "Shoal keeps the nodes of a stream in no tree, and keeps no empty ones",
+        seen: |request, old, new| same_stream(request, old, new, &|name, _| begins(name, &["radix-tree-"])),
     },
     Known {
         against: REDIS_8,
@@ -592,9 +570,9 @@ fn same_stream(
     is_one_of(&request[0], &["xinfo"]) && same(&left, &right, &|left, right| near(left, right, 2000))
 }
 
-/// Whether a field of XINFO is the number of entries that a group has read or has yet to read.
-fn is_read_count(name: &Value, _: &Value) -> bool {
-    begins(name, &["entries-read", "lag"])
+/// Whether a field of XINFO is one that Redis 8 has added, or counts anew: the entries that a group has read or has yet to read.
+fn is_as_in_redis_8(name: &Value, _: &Value) -> bool {
+    begins(name, &["entries-read", "lag", "idmp-", "pids-", "iids-", "nacked-count"])
 }
 
 /// Removes from `value` the fields, each a name and its value, that are `unwanted`.

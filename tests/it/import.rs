@@ -6,6 +6,7 @@ mod fields;
 mod followers;
 mod indexes;
 mod modules;
+mod newer;
 mod restarts;
 mod standby;
 

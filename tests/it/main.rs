@@ -59,6 +59,7 @@ mod memory;
 mod messages;
 mod migrate;
 mod modules;
+mod newer_commands;
 mod once;
 mod one_time;
 mod operator;

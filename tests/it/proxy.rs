@@ -1,6 +1,8 @@
 //! Tests of proxy mode, in front of real servers. Those of this file use RESP on both sides.
 
 mod cluster;
+mod description;
+mod ejection;
 mod failover;
 mod faults;
 mod memcached;

@@ -46,7 +46,7 @@ fn command(rng: &mut fastrand::Rng) -> String {
     // Some that exist, some that do not, and often the same ones.
     let n = if rng.bool() { rng.usize(1..20) } else { rng.usize(1..LARGE + 50) };
     let (few, i) = (rng.usize(1..40), rng.i32(-30..30));
-    match rng.u8(..70) {
+    match rng.u8(..73) {
         0 => format!("'lpop', {list}"),
         1 => format!("'rpop', {list}, {few}"),
         2 => format!("'lpush', {list}, 'new {n}', {n}"),
@@ -118,6 +118,12 @@ fn command(rng: &mut fastrand::Rng) -> String {
         66 => format!("'json.arrappend', KEYS[8], '.log', {n}"),
         67 => format!("'json.set', KEYS[8], '$.new{few}', {n}, 'nx'"),
         68 => format!("'json.merge', KEYS[8], '$', '{{\"m{n}\":null,\"m{few}\":0}}'"),
+        69 => {
+            let (how, order) = (["'count'", "'exactly'"][n % 2], ["'obo'", "'bulk'"][few % 2]);
+            format!("'lmovem', {list}, {other}, {}, {}, {how}, {few}, {order}", side(rng), side(rng))
+        }
+        70 => format!("'blmovem', {list}, {other}, {}, {}, 0, 'exactly', {n}, 'bulk'", side(rng), side(rng)),
+        71 => format!("'sunioncard', 1, KEYS[4], 'limit', {n}"),
         _ if rng.u8(..8) > 0 => format!("'exists', KEYS[{}], KEYS[1]", rng.u8(1..9)),
         _ => format!("'del', KEYS[{}]", rng.u8(1..9)),
     }

@@ -240,6 +240,7 @@ pub(super) const OF_UPSTREAM: &[(&str, Metric)] = &[
     ("state", ("shoal_upstream_server_up", "Whether an upstream server answers.")),
     ("answered", ("shoal_upstream_server_answers_total", "Requests that it answered.")),
     ("failed", ("shoal_upstream_server_failures_total", "Requests that it did not.")),
+    ("latency_ms", ("shoal_upstream_server_latency_seconds", "How long its answers have taken lately.")),
 ];
 
 /// The figures of a follower.

@@ -14,6 +14,7 @@ use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, fl
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::memory;
+use crate::state::State;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::{Unblock, client_flag};
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -142,7 +143,7 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "connection-name",
             "Sets the connection name.",
         ),
-        sub("client|tracking", -3, tracking::tracking).fact(Fact::KeepsMemory).in_proxy(InProxy::RefusedIf(|args| parse::is(&args[2], "on"), "the servers' keys cannot be tracked")).doc(
+        sub("client|tracking", -3, tracking::tracking).fact(Fact::KeepsMemory).in_proxy(InProxy::Depends(tracking_in_proxy)).doc(
             "6.0.0",
             "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
             "Controls server-assisted client-side caching for the connection.",
@@ -163,6 +164,14 @@ pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, cont
             "Resumes processing commands from paused clients.",
         ),
     ])];
+
+fn tracking_in_proxy(_: &State, args: Args) -> InProxy {
+    if parse::is(&args[2], "on") {
+        InProxy::Refused("the servers' keys cannot be tracked")
+    } else {
+        InProxy::ByKeys
+    }
+}
 
 /// CLIENT ID
 fn id(cx: &mut Cx, _: Args) -> Result<(), CmdError> {

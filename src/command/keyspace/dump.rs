@@ -266,8 +266,10 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let mut entry = Entry::new(key, payload, Extras { expires_at, ..Extras::default() });
     entry.set_clock(cx.keys.recorder().restored(options.idle_seconds, options.frequency, now_ms));
+    let overwritten = cx.keys.type_to_overwrite(key);
     cx.keys.insert(cx.keys.db, entry);
     cx.keys.modified(notify::GENERIC, "restore", key);
+    cx.keys.note_overwritten(key, overwritten);
     cx.keys.note_replaced(key);
     cx.keys.send_encoded(key, encoded);
     Ok(())

@@ -125,21 +125,28 @@ fn move_or_wait(cx: &mut Cx, args: Args, from: End, to: End, timeout: Timeout) -
     } else {
         list::move_element(cx, source, destination, from, to)
     };
-    match moved {
-        Ok(true) => {}
+    match is_over(cx, source, moved)? {
+        true => {}
         // If blocking is not allowed, Redis replies with a null, but after a timeout with a null array.
-        Ok(false) if cx.client.request.waiting == Waiting::Denied => cx.out.null(),
-        Ok(false) => blocking::wait(cx, args, [source], timeout, Nothing::Array),
-        Err(wrong) if !cx.client.request.waiting.has_waited() || wrong != error::WRONG_TYPE => {
-            return Err(wrong);
-        }
-        // After waiting, the request fails if only the destination is not a list, and else waits on.
-        Err(wrong) => match cx.keys.update_as::<List>(source) {
-            Ok(Some(_)) => cx.out.error(wrong.text()),
-            _ => blocking::wait(cx, args, [source], timeout, Nothing::Array),
-        },
+        false if cx.client.request.waiting == Waiting::Denied => cx.out.null(),
+        false => blocking::wait(cx, args, [source], timeout, Nothing::Array),
     }
     Ok(())
+}
+
+/// Whether a blocking request that has `moved` elements from `source`, or has not, has its reply.
+pub(super) fn is_over(cx: &mut Cx, source: &[u8], moved: Result<bool, CmdError>) -> Result<bool, CmdError> {
+    match moved {
+        // After waiting, the request fails if only the destination is not a list, and else waits on.
+        Err(wrong) if wrong == error::WRONG_TYPE && cx.client.request.waiting.has_waited() => {
+            let fails = matches!(cx.keys.update_as::<List>(source), Ok(Some(_)));
+            if fails {
+                cx.out.error(wrong.text());
+            }
+            Ok(fails)
+        }
+        other => other,
+    }
 }
 
 /// BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]

@@ -180,7 +180,7 @@ fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
 }
 
 /// The request of the binary protocol that deletes `key`, which has at most 250 bytes.
-pub(super) fn binary_delete(key: &[u8]) -> Vec<u8> {
+pub(crate) fn binary_delete(key: &[u8]) -> Vec<u8> {
     let len = key.len() as u16;
     [
         &[binary::MAGIC, DELETE[0]][..],

@@ -17,7 +17,8 @@ pub(super) fn text(
     raw: &[u8],
     progress: &Progress,
 ) -> Option<Flow> {
-    if let Some(flow) = unless_proxied(context) {
+    let stores = matches!(request, Request::Store { .. } | Request::MetaSet { .. });
+    if let Some(flow) = unless_proxied(context, stores) {
         return flow;
     }
     match request {
@@ -43,7 +44,7 @@ pub(super) fn text(
 /// Like [`text`], for the binary protocol.
 #[inline(never)]
 pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> Option<Flow> {
-    if let Some(flow) = unless_proxied(context) {
+    if let Some(flow) = unless_proxied(context, matches!(frame.request, binary::Request::Store { .. })) {
         return flow;
     }
     match frame.request {
@@ -60,10 +61,13 @@ pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) ->
     Some(super::ran(context, Flow::Next))
 }
 
-/// What becomes of any request, unless the connection is in proxy mode and has room for it.
-fn unless_proxied(context: &RequestContext) -> Option<Option<Flow>> {
+/// What becomes of any request, unless the connection is in proxy mode and has room for it. It `stores` an item or not.
+fn unless_proxied(context: &RequestContext, stores: bool) -> Option<Option<Flow>> {
     let client = &*context.client;
     if client.is_peer() || !context.state.upstreams.is_proxied(client.db) {
+        if stores {
+            context.state.upstreams.note_own_write(client.db);
+        }
         return Some(client.pipeline.proxied.is_some().then_some(Flow::Contended));
     }
     is_full(client).then_some(Some(Flow::Contended))

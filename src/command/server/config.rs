@@ -5,21 +5,23 @@ use crate::cluster::capacity::Capacity;
 use crate::command::cache::concerned;
 use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
-use crate::config::table::Id;
+use crate::config::table::{Id, concerns_data};
 use crate::config::upstream::{has_password, without_secrets};
 use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
 use crate::engine::admit::users;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
+use crate::engine::place::upstream::description;
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::inspect::Redefinition;
 use crate::error::Error;
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::limits;
+use crate::state::upstream::description::{Description, Subject};
 use shoal_protocol::resp::Args;
 
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
@@ -34,6 +36,7 @@ pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::c
     .doc("2.0.0", "", "A container for server configuration commands.")
     .subcommands(&[
         sub("config|get", -3, get)
+            .in_proxy(InProxy::Depends(get_in_proxy))
             .complexity("O(N)")
             .history(&[("7.0.0", "Added the ability to pass multiple pattern parameters in one call.")])
             .doc(
@@ -54,6 +57,7 @@ pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::c
             .doc("2.8.0", "", "Persists the effective configuration to file."),
         sub("config|set", -4, set)
             .inspect(&OF_SET)
+            .in_proxy(InProxy::Depends(set_in_proxy))
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .complexity("O(N)")
             .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
@@ -73,6 +77,15 @@ fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             value.is_empty() || Id::find(name).is_none_or(|id| without_secrets(id, value) == *value)
         });
     }
+    cx.client.pipeline.is_described = false;
+    if let Some(servers) = description(cx.state, cx.client, Subject::Directives) {
+        let shown = |(name, own): (String, String)| {
+            let value =
+                if concerns_data(&name) { value_at(&servers, &name.to_ascii_lowercase())? } else { own };
+            Some((name, value))
+        };
+        found = found.into_iter().filter_map(shown).collect();
+    }
     found.cold_sort();
     cx.out.map(found.len());
     for (name, mut value) in found {
@@ -84,6 +97,41 @@ fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.bulk(&to_bytes(&value));
     }
     Ok(())
+}
+
+fn get_in_proxy(state: &State, args: Args) -> InProxy {
+    let found = state.config.get(&Vec::from_iter(args.from(2)));
+    if found.iter().any(|(name, _)| concerns_data(name)) {
+        InProxy::Describes(Subject::Directives)
+    } else {
+        InProxy::Answered
+    }
+}
+
+/// The value that the `servers` of proxy mode have for a directive; `None` if they differ, or do not tell.
+fn value_at(servers: &Description, name: &str) -> Option<String> {
+    match Id::find(name)? {
+        id::MAXMEMORY => servers.maxmemory().map(|bytes| bytes.to_string()),
+        id::MAXMEMORY_POLICY => Some(servers.policy(name).into()),
+        _ => servers.common(name).map(String::from),
+    }
+}
+
+/// Session stores turn events on for themselves. Any other setting of the servers is left to their operator.
+fn set_in_proxy(_: &State, args: Args) -> InProxy {
+    let names = || args.iter().skip(2).step_by(2);
+    // Whoever changes the mode prepares this node for the data.
+    let changes_mode =
+        [id::UPSTREAM, id::UPSTREAM_MODE].into_iter().any(|id| given_value(args, id).is_some());
+    if changes_mode || !names().any(|name| str::from_utf8(name).is_ok_and(concerns_data)) {
+        InProxy::Answered
+    } else if names().all(|name| parse::is(name, id::NOTIFY_KEYSPACE_EVENTS.name())) {
+        InProxy::PassedToRedis
+    } else {
+        InProxy::Refused(
+            "the upstream servers have the data, so set that there. Only notify-keyspace-events is passed on, if it is sent alone",
+        )
+    }
 }
 
 /// CONFIG SET parameter value [parameter value ...]

@@ -16,17 +16,20 @@ use crate::config::id;
 use crate::engine::client::client_filter::{ClientKind, kind_of};
 use crate::engine::error::CmdError;
 use crate::engine::parse::is;
+use crate::engine::place::upstream::description;
 use crate::engine::table;
 use crate::engine::table::command::{Command, Cx, Group, category, command, flag, flags};
-use crate::engine::table::facts::Fact;
+use crate::engine::table::facts::{Fact, InProxy};
 use crate::memory::For;
 use crate::process::{self, CpuOf};
 use crate::script::{REDIS_VERSION, VALKEY_VERSION};
+use crate::state::State;
 use crate::state::acl::log::Reason;
 use crate::state::clients::ClientShared;
 use crate::state::clients::pause::Paused;
 use crate::state::pubsub::Kind;
 use crate::state::stats::WorkerStats;
+use crate::state::upstream::description::Subject;
 use shoal_protocol::resp::Args;
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,6 +37,7 @@ use std::time::Duration;
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("info", -1, Group::Server, info)
+    .in_proxy(InProxy::Depends(in_proxy))
     .fact(Fact::OfSentinel)
     .fact(Fact::RunsOnEach)
     .flags(flags([flag::LOADING, flag::STALE, flag::WHOLE]))
@@ -110,10 +114,22 @@ fn info(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         let text = write_sections(cx, SENTINEL_SECTIONS, args.from(1));
         cx.out.bulk(&text);
     } else if !(shows_offsets(args.from(1)) && super::followers::awaits_feeds(cx, args)) {
-        let text = write_sections(cx, SECTIONS, args.from(1));
+        let mut text = write_sections(cx, SECTIONS, args.from(1));
+        cx.client.pipeline.is_described = false;
+        if let Some(servers) = description(cx.state, cx.client, Subject::Info) {
+            text = upstream::with_fields_of(&servers, &text);
+        }
         cx.out.verbatim(*b"txt", &text);
     }
     Ok(())
+}
+
+fn in_proxy(_: &State, args: Args) -> InProxy {
+    const OF_DATA: [&str; 9] =
+        ["server", "memory", "persistence", "stats", "modules", "keyspace", "default", "all", "everything"];
+    let concerns_data =
+        args.len() == 1 || args.from(1).iter().any(|name| OF_DATA.iter().any(|word| is(name, word)));
+    if concerns_data { InProxy::Describes(Subject::Info) } else { InProxy::Answered }
 }
 
 /// Whether these `names` of sections include that on replication.

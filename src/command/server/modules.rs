@@ -3,8 +3,11 @@
 use super::info::line;
 use super::{ADMIN, container};
 use crate::engine::error::CmdError;
+use crate::engine::place::upstream::description;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags, reply_help};
+use crate::engine::table::facts::InProxy;
 use crate::engine::table::inspect::Inspect;
+use crate::state::upstream::description::Subject;
 use shoal_protocol::resp::{Args, Output};
 
 /// The version of Redis whose modules these stand for, 8.8.0.
@@ -25,6 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("module", -2, Group::Server, c
         ),
         command("module|list", 2, Group::Server, module_list)
             .flags(ADMIN)
+            .in_proxy(InProxy::Describes(Subject::Info))
             .tips(&["nondeterministic_output_order"])
             .complexity("O(N)")
             .doc("4.0.0", "", "Returns all loaded modules."),
@@ -42,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("module", -2, Group::Server, c
             .doc("4.0.0", "name", REFUSES),
     ])];
 
-/// Those whose commands a connection can use. A proxy passes on only commands with keys, and only to a Redis.
+/// Those whose commands a connection can use. A proxy passes on only commands with keys, and only a Redis with the module takes them.
 fn offered(cx: &Cx) -> Vec<(&'static str, &'static str, &'static str)> {
     let (upstreams, db) = (&cx.state.upstreams, cx.client.db);
     let is_offered = |group| {
@@ -50,11 +54,16 @@ fn offered(cx: &Cx) -> Vec<(&'static str, &'static str, &'static str)> {
             && (!upstreams.is_proxied(db) || upstreams.is_proxied_to_redis(db) && group != Group::Search)
     };
     let offered = MODULES.into_iter().filter(|(group, ..)| is_offered(*group));
-    offered.filter_map(|(group, users, used)| Some((group.module()?, users, used))).collect()
+    let servers = description(cx.state, cx.client, Subject::Info);
+    offered
+        .filter_map(|(group, users, used)| Some((group.module()?, users, used)))
+        .filter(|(name, ..)| servers.as_ref().is_none_or(|servers| servers.have_module(name)))
+        .collect()
 }
 
 /// MODULE LIST
 fn module_list(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    cx.client.pipeline.is_described = false;
     write_list(cx);
     Ok(())
 }

@@ -68,7 +68,7 @@ fn operand_kind(name: &str) -> &'static str {
             | "index2" | "db" | "cursor" | "ttl" | "port" | "bit" | "rank" | "maxlen" | "len"
             | "protover" | "threshold" | "slot" | "frequency" | "numreplicas" | "numlocal" | "entries"
             | "version" | "samples" | "retrycount" | "decrement" | "position" | "epoch" | "k" | "ratio"
-            | "minutes" | "cookie" => "integer",
+            | "minutes" | "cookie" | "exactly" | "maxcount" | "maxsize" => "integer",
             _ => "string",
         },
     }

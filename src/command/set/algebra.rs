@@ -11,7 +11,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Keys;
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
-use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
+use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Edit;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
@@ -25,7 +25,8 @@ use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 use std::collections::HashSet;
 
-const STORE: crate::engine::table::command::Flags = flags([flag::WRITE, flag::DENYOOM]);
+const STORE: Flags = flags([flag::WRITE, flag::DENYOOM]);
+const COUNT: Flags = flags([flag::READONLY, flag::MOVABLE_KEYS]);
 
 const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 
@@ -43,6 +44,16 @@ pub const COMMANDS: &[Command] = &[
         .tips(ORDERLESS)
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Returns the difference of multiple sets."),
+    command("sdiffcard", -3, Group::Set, sdiffcard)
+        .inspect(&Inspect::ASKING)
+        .flags(COUNT)
+        .keys(spec::READ_COUNTED)
+        .complexity("O(N)")
+        .doc(
+            "8.10.0",
+            "numkeys key [key ...] [LIMIT limit]",
+            "Counts the members of a set that are in none of the others.",
+        ),
     command("sdiffstore", -3, Group::Set, sdiffstore)
         .inspect(&Inspect::ASKING)
         .flags(STORE)
@@ -59,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         .doc("1.0.0", "key [key ...]", "Returns the intersect of multiple sets."),
     command("sintercard", -3, Group::Set, sintercard)
         .inspect(&Inspect::ASKING)
-        .flags(flags([flag::READONLY, flag::MOVABLE_KEYS]))
+        .flags(COUNT)
         .keys(spec::READ_COUNTED)
         .complexity("O(N*M)")
         .doc(
@@ -82,6 +93,15 @@ pub const COMMANDS: &[Command] = &[
         .tips(ORDERLESS)
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Returns the union of multiple sets."),
+    command("sunioncard", -3, Group::Set, sunioncard)
+        .flags(COUNT)
+        .keys(spec::READ_COUNTED)
+        .complexity("O(N)")
+        .doc(
+            "8.10.0",
+            "numkeys key [key ...] [APPROX] [LIMIT limit]",
+            "Counts the members that are in any of several sets.",
+        ),
     command("sunionstore", -3, Group::Set, sunionstore)
         .flags(STORE)
         .keys(spec::STORE_ALL)
@@ -91,6 +111,8 @@ pub const COMMANDS: &[Command] = &[
 
 /// So many sources are taken without looking for repetitions.
 const FEW_SOURCES: usize = 4;
+/// What a member may take in a table of members that grows.
+const REMEMBERED_BYTES: usize = 4 * size_of::<Element>();
 
 /// The source sets; `None` for a missing key.
 type Sources<'a> = SmallVec<[Option<&'a Set>; 4]>;
@@ -142,6 +164,25 @@ fn store(cx: &mut Cx, destination: &[u8], set: Set, event: &'static str) {
     } else if cx.keys.remove(destination) {
         cx.keys.modified(notify::GENERIC, "del", destination);
     }
+}
+
+/// The keys of a request for the size of a result, and the size at which counting stops.
+fn names_and_limit(args: Args<'_>, operation: Operation) -> Result<(Args<'_>, usize), CmdError> {
+    let number = parse::at_least(1, &args[1], error::BAD_NUMKEYS)?;
+    if number > args.len() - 2 {
+        return Err(CmdError::new("ERR Number of keys can't be greater than number of args"));
+    }
+    let (mut limit, mut at) = (0, 2 + number);
+    while at < args.len() {
+        if is(&args[at], "limit") {
+            limit =
+                parse::at_least(0, operand(&args, &mut at)?, CmdError::new("ERR LIMIT can't be negative"))?;
+        } else if operation != Operation::Union || !is(&args[at], "approx") {
+            return Err(error::SYNTAX);
+        }
+        at += 1;
+    }
+    Ok((args.from(2).first(number), if limit == 0 { usize::MAX } else { limit }))
 }
 
 // Intersections.
@@ -196,23 +237,10 @@ fn add(set: &mut Option<Set>, member: Element<'_>, limits: SetLimits) {
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 fn sintercard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let number = parse::at_least(1, &args[1], error::BAD_NUMKEYS)?;
-    if number > args.len() - 2 {
-        return Err(CmdError::new("ERR Number of keys can't be greater than number of args"));
-    }
-    let mut limit = 0;
-    let mut at = 2 + number;
-    while at < args.len() {
-        if !is(&args[at], "limit") {
-            return Err(error::SYNTAX);
-        }
-        limit = parse::at_least(0, operand(&args, &mut at)?, CmdError::new("ERR LIMIT can't be negative"))?;
-        at += 1;
-    }
-    let mut len = 0;
-    intersect(sources(cx.keys, args.from(2).first(number), Operation::Intersection)?, |_| {
+    let ((names, limit), mut len) = (names_and_limit(args, Operation::Intersection)?, 0);
+    intersect(sources(cx.keys, names, Operation::Intersection)?, |_| {
         len += 1;
-        len != limit
+        len < limit
     });
     cx.out.int(len as i64);
     Ok(())
@@ -243,6 +271,31 @@ fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
+/// SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]
+///
+/// The count is exact also with APPROX.
+fn sunioncard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let ((names, limit), grants) = (names_and_limit(args, Operation::Union)?, cx.keys.grants());
+    let mut sets = Vec::from_iter(sources(cx.keys, names, Operation::Union)?.into_iter().flatten());
+    sets.sort_by_key(|set| set.len());
+    // Only the members that the largest set lacks have to be remembered.
+    let largest = sets.pop();
+    let known = largest.map_or(0, Set::len).min(limit);
+    let most = sets.iter().map(|set| set.len()).sum::<usize>().min(limit - known);
+    let _memory = grants.for_work(most * REMEMBERED_BYTES)?;
+    let mut further: HashSet<Element, ahash::RandomState> = HashSet::default();
+    for member in sets.iter().flat_map(|set| set.iter()) {
+        if further.len() == most {
+            break;
+        }
+        if largest.is_none_or(|largest| !largest.contains(member)) {
+            further.insert(member);
+        }
+    }
+    cx.out.int((known + further.len()) as i64);
+    Ok(())
+}
+
 /// SUNIONSTORE destination key [key ...]
 fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let limits = set_limits(cx.state);
@@ -257,8 +310,8 @@ fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 // Differences.
 
-/// Visits the members of the first source that are in no other.
-fn subtract<'a>(sources: &Sources<'a>, visit: impl FnMut(Element<'a>)) {
+/// Visits the members of the first source that are in no other, but at most `limit` of them.
+fn subtract<'a>(sources: &Sources<'a>, limit: usize, visit: impl FnMut(Element<'a>)) {
     let Some((first, others)) = sources.split_first() else { return };
     // The largest set is the most likely to contain the member.
     let mut others: SmallVec<[&Set; 4]> = others.iter().flatten().copied().collect();
@@ -270,14 +323,14 @@ fn subtract<'a>(sources: &Sources<'a>, visit: impl FnMut(Element<'a>)) {
     let others_len: usize = others.iter().map(|set| set.len()).sum();
     if others.len() > 2
         && others_len < first.map_or(0, Set::len)
-        && let Some(_memory) = Account::of(others_len * 4 * size_of::<Element>())
+        && let Some(_memory) = Account::of(others_len * REMEMBERED_BYTES)
     {
         let gone: HashSet<Element<'a>, ahash::RandomState> =
             others.iter().flat_map(|set| set.iter()).collect();
-        return members.filter(|member| !gone.contains(member)).for_each(visit);
+        return members.filter(|member| !gone.contains(member)).take(limit).for_each(visit);
     }
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-    members.filter(|&member| !others.iter().any(|set| set.contains(member))).for_each(visit);
+    members.filter(|&member| !others.iter().any(|set| set.contains(member))).take(limit).for_each(visit);
 }
 
 /// SDIFF key [key ...]
@@ -285,11 +338,19 @@ fn sdiff(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let sources = sources(cx.keys, args.from(1), Operation::Difference)?;
     let out = &mut *cx.out;
     let (reply, mut len) = (out.deferred_set(), 0);
-    subtract(&sources, |member| {
+    subtract(&sources, usize::MAX, |member| {
         reply::element(out, member);
         len += 1;
     });
     out.set_deferred(reply, len);
+    Ok(())
+}
+
+/// SDIFFCARD numkeys key [key ...] [LIMIT limit]
+fn sdiffcard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let ((names, limit), mut len) = (names_and_limit(args, Operation::Difference)?, 0);
+    subtract(&sources(cx.keys, names, Operation::Difference)?, limit, |_| len += 1);
+    cx.out.int(len);
     Ok(())
 }
 
@@ -300,7 +361,7 @@ fn sdiffstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let grants = cx.keys.grants();
     let sources = sources(cx.keys, args.from(2), Operation::Difference)?;
     let _memory = grants.for_value(weights(&sources).next().unwrap_or(0))?;
-    subtract(&sources, |member| {
+    subtract(&sources, usize::MAX, |member| {
         result.add(member, limits);
     });
     drop(sources);

@@ -1,5 +1,6 @@
 //! Consumer groups: deliver the entries of a stream and track which are not acknowledged yet.
 
+use super::budget::{Budget, CLAIM_BYTES, size_of_entry};
 use super::claim;
 use super::exported;
 use super::read::{self, ReadArgs};
@@ -101,9 +102,10 @@ pub const COMMANDS: &[Command] =
             .keys(&[read::behind_streams(4)])
             .inspect(&read::OF_GROUP)
             .complexity("O(M)")
+            .history(&[("8.10.0", "Added the `MAXCOUNT` and `MAXSIZE` options.")])
             .doc(
                 "5.0.0",
-                "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
+                "GROUP group consumer [COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
                 "Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise.",
             ),
     ];
@@ -323,8 +325,8 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS
-/// key [key ...] id [id ...]
+/// XREADGROUP GROUP group consumer [COUNT count] [MAXCOUNT count] [MAXSIZE bytes] [BLOCK milliseconds] [CLAIM min-idle-time]
+/// [NOACK] STREAMS key [key ...] id [id ...]
 fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, true)?;
     let (group, consumer) = read.group.ok_or(error::SYNTAX)?;
@@ -346,6 +348,9 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             && let Some(start) = stream.groups()[group].last_id.next()
         {
             for entry in stream.range(start, StreamId::MAX).take(read.count) {
+                if entries >= read.budget.most_entries() || reply_bytes > read.budget.most_bytes() {
+                    break;
+                }
                 entries += 1;
                 reply_bytes +=
                     entry.pairs.map(|(field, value)| bytes_of(field) + bytes_of(value)).sum::<usize>();
@@ -362,12 +367,24 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let _memory = cx.keys.grants().for_replayed_work(entries * DELIVERY_BYTES)?;
     let reply = cx.out.mark();
     let map = read::open_streams(cx.out);
-    let mut streams = 0;
+    let (mut streams, mut budget) = (0, read.budget);
     for ((key, id), start) in read.keys.iter().zip(read.ids).zip(&starts) {
+        if start.is_none() && read.block.is_some() && is_promised(cx, args, key) {
+            continue;
+        }
+        let mut count = read.count;
+        if read.budget != Budget::UNLIMITED {
+            let now_ms = cx.keys.now_ms;
+            let Some(allowed) = spend(&mut budget, existing(cx.keys, key)?, key, &read, *start, now_ms)
+            else {
+                break;
+            };
+            // A count of 0 would mean all to a replica. There is nothing to read then.
+            count = allowed.max(1);
+        }
         let told = match start {
-            Some(after) => tell_history(cx, key, group, consumer, *after, read.count)?,
-            None if read.block.is_some() && is_promised(cx, args, key) => continue,
-            None => tell_new(cx, key, group, consumer, &read)?,
+            Some(after) => tell_history(cx, key, group, consumer, *after, count)?,
+            None => tell_new(cx, key, group, consumer, &ReadArgs { count, ..read })?,
         };
         streams += usize::from(told);
         // Clients of this node may have let a guest go first.
@@ -375,7 +392,11 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             cx.keys.awake(key);
         }
         // The streams may lie in several partitions. Without this, replicas would be sent all of them.
-        cx.keys.replay_as(read.alone(args, key, id).into_iter(), key);
+        if read.budget == Budget::UNLIMITED {
+            cx.keys.replay_as(read.alone(args, key, id).into_iter(), key);
+        } else {
+            cx.keys.replay_as(read.counted(key, id, count).as_args().iter(), key);
+        }
     }
     cx.out.set_deferred(map, streams);
     if streams > 0 {
@@ -390,6 +411,29 @@ fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     Ok(())
+}
+
+/// [Spends](Budget::spend) the `budget` on what a request reads of the `stream` at `key`: pending entries after `start`, or else new ones.
+fn spend(
+    budget: &mut Budget,
+    stream: &Stream,
+    key: &[u8],
+    read: &ReadArgs,
+    start: Option<StreamId>,
+    now_ms: i64,
+) -> Option<usize> {
+    let (name, consumer) = read.group?;
+    let (group, entry) = (&stream.groups()[name], |id: &StreamId| stream.range(*id, *id).next());
+    if let Some(after) = start {
+        let pending = after.next().into_iter().flat_map(|start| group.pending_of(consumer, start));
+        return budget.spend(key, pending.take(read.count).map(entry).map(size_of_entry));
+    }
+    let until = read.claim.map(|min_idle| (now_ms.saturating_sub(min_idle), StreamId::MAX));
+    let idle =
+        until.into_iter().flat_map(|until| group.by_time().range(..=until)).filter_map(|(_, id)| entry(id));
+    let new = group.last_id.next().into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
+    let more = if read.claim.is_some() { CLAIM_BYTES } else { 0 };
+    budget.spend(key, idle.chain(new).take(read.count).map(|entry| size_of_entry(Some(entry)) + more))
 }
 
 /// The error for an id that only XREAD takes.

@@ -1,14 +1,23 @@
 //! XINFO: information about a stream, its consumer groups and consumers.
 
 use super::{no_group, reply_entry, reply_id};
+use crate::engine::client::Client;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is};
 use crate::engine::table::command::{Command, Cx, Group as Family, command, flag, flags};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
-use crate::store::types::stream::{Group, Stream, StreamId};
-use shoal_protocol::resp::{Args, Output};
+use crate::state::State;
+use crate::store::types::stream::{Group, Producers, Stream, StreamId};
+use crate::upgrade;
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
+
+/// As the last argument of XINFO STREAM, it leaves out the fields of Redis 8.6 and 8.8 where they have nothing to tell.
+const BRIEF: &[u8] = b"\0brief";
+/// Before this version, go-redis fails at some of these fields.
+const TOLERANT_GO_REDIS: [u32; 2] = [9, 19];
 
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::command::server::container)
@@ -34,6 +43,8 @@ pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::c
             "Returns helpful text about the different subcommands.",
         ),
         command("xinfo|stream", -3, Family::Stream, stream)
+            .fact(Fact::Completed)
+            .inspect(&Inspect { complete: brief_for_old_clients, ..Inspect::NONE })
             .fact(Fact::DiffersByCopy)
             .in_resp3(&ReplyShape::STREAM_INFO)
             .flags(flag::READONLY)
@@ -70,8 +81,31 @@ fn optional(out: &mut Output, name: &str, value: Option<i64>) {
     }
 }
 
+/// Whether a request of XINFO STREAM ends with [`BRIEF`].
+fn is_brief(args: Args) -> bool {
+    args.len() > 3 && &args[args.len() - 1] == BRIEF
+}
+
+fn brief_for_old_clients(
+    state: &State,
+    client: &mut Client,
+    args: Args,
+) -> Result<Option<OwnedArgs>, CmdError> {
+    let labels = client.shared.labels.lock();
+    let numbers = labels
+        .lib_version
+        .split(|byte| *byte == b'.')
+        .map(|number| str::from_utf8(number).ok()?.parse::<u32>().ok());
+    let is_old = labels.lib_name.starts_with(b"go-redis") && numbers.lt(TOLERANT_GO_REDIS.map(Some));
+    Ok((is_old && !is_brief(args) && !upgrade::has_previous(state))
+        .then(|| args.iter().chain([BRIEF]).collect()))
+}
+
 /// XINFO STREAM key [FULL [COUNT count]]
 fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    // Nodes of the previous release neither take nor send the argument.
+    let shows_all = !is_brief(args) && !upgrade::has_previous(cx.state);
+    let args = args.first(args.len() - usize::from(is_brief(args)));
     let now_ms = cx.keys.now_ms as u64;
     let stream = cx.keys.read_as::<Stream>(&args[2])?.ok_or(error::NO_SUCH_KEY)?;
     let full = args.len() > 3;
@@ -86,8 +120,8 @@ fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
     }
     let out = &mut *cx.out;
-    // Only streams that have them show these fields, as older clients refuse fields they do not know.
-    let producers = stream.producers.as_deref();
+    let none = Producers::default();
+    let producers = stream.producers.as_deref().or(shows_all.then_some(&none));
     out.map(if full { 9 } else { 10 } + if producers.is_some() { 6 } else { 0 });
     number(out, "length", stream.len());
     number(out, "radix-tree-keys", stream.node_count() as u64);
@@ -114,7 +148,7 @@ fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         field(out, "groups");
         out.array(stream.groups().len());
         for (name, group) in stream.groups() {
-            full_group(out, stream, name, group, most);
+            full_group(out, stream, (name, group), most, shows_all);
         }
     } else {
         number(out, "groups", stream.groups().len() as u64);
@@ -133,17 +167,22 @@ fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn full_group(out: &mut Output, stream: &Stream, name: &[u8], group: &Group, most: usize) {
-    // As with producers, only groups that have such entries show their number.
-    let released = group.released_len();
-    out.map(7 + usize::from(released > 0));
+fn full_group(
+    out: &mut Output,
+    stream: &Stream,
+    (name, group): (&[u8], &Group),
+    most: usize,
+    shows_all: bool,
+) {
+    let released = Some(group.released_len()).filter(|released| shows_all || *released > 0);
+    out.map(7 + usize::from(released.is_some()));
     field(out, "name");
     out.bulk(name);
     id(out, "last-delivered-id", group.last_id);
     optional(out, "entries-read", group.entries_read.map(|read| read as i64));
     optional(out, "lag", stream.lag(group));
     number(out, "pel-count", group.pending().len() as u64);
-    if released > 0 {
+    if let Some(released) = released {
         number(out, "nacked-count", released as u64);
     }
     field(out, "pending");

@@ -1,5 +1,6 @@
 //! XREAD, and what it shares with XREADGROUP: the arguments, and what they need of a stream.
 
+use super::budget::{Budget, size_of_entry};
 use super::{reply_entry, stream_id};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
@@ -33,9 +34,10 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[behind_streams(1)])
         .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), timeout, ..Inspect::NONE })
         .complexity("O(N)")
+        .history(&[("8.10.0", "Added the `MAXCOUNT` and `MAXSIZE` options.")])
         .doc(
             "5.0.0",
-            "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+            "[COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
             "Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise.",
         ),
 ];
@@ -55,7 +57,9 @@ pub(super) fn reply_stream_key(out: &mut Output, key: &[u8]) {
 
 /// The arguments of XREAD and XREADGROUP.
 pub(super) struct ReadArgs<'a> {
+    /// The most entries that one stream gives.
     pub count: usize,
+    pub budget: Budget,
     pub block: Option<blocking::Timeout>,
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
@@ -71,7 +75,7 @@ impl<'a> ReadArgs<'a> {
     /// Parses the arguments of XREAD or, `with_group`, of XREADGROUP.
     pub fn parse(args: Args<'a>, with_group: bool) -> Result<ReadArgs<'a>, CmdError> {
         let (mut count, mut block, mut group, mut no_ack) = (usize::MAX, None, None, false);
-        let mut claim = None;
+        let (mut claim, mut max_count, mut max_size) = (None, usize::MAX, usize::MAX);
         let mut at = 1;
         while at < args.len() {
             let word = &args[at];
@@ -84,6 +88,12 @@ impl<'a> ReadArgs<'a> {
             } else if is(word, "count") && more >= 1 {
                 let n = parse::int(operand(&args, &mut at)?)?;
                 count = usize::try_from(n).ok().filter(|n| *n > 0).unwrap_or(usize::MAX);
+            } else if is(word, "maxcount") && more >= 1 {
+                let bad = CmdError::new("ERR MAXCOUNT must be a positive integer");
+                max_count = parse::at_least(1, operand(&args, &mut at)?, bad)?;
+            } else if is(word, "maxsize") && more >= 1 {
+                let bad = CmdError::new("ERR MAXSIZE must be a positive integer");
+                max_size = parse::at_least(1, operand(&args, &mut at)?, bad)?;
             } else if is(word, "group") && more >= 2 {
                 only_for_groups("GROUP", with_group)?;
                 group = Some((operand(&args, &mut at)?, operand(&args, &mut at)?));
@@ -104,10 +114,15 @@ impl<'a> ReadArgs<'a> {
                 if with_group && group.is_none() {
                     return Err(CmdError::new("ERR Missing GROUP option for XREADGROUP"));
                 }
+                if count != usize::MAX && count > max_count {
+                    return Err(CmdError::new("ERR MAXCOUNT must be greater than or equal to COUNT"));
+                }
+                let budget = Budget::new(max_count, max_size);
+                let count = count.min(budget.most_entries());
                 let ids_at = at + 1 + more / 2;
                 let keys = args.first(ids_at).from(at + 1);
                 let ids = args.from(ids_at);
-                return Ok(ReadArgs { count, block, group, no_ack, claim, keys, ids, ids_at });
+                return Ok(ReadArgs { count, budget, block, group, no_ack, claim, keys, ids, ids_at });
             } else {
                 return Err(error::SYNTAX);
             }
@@ -119,6 +134,17 @@ impl<'a> ReadArgs<'a> {
     /// The request for the stream `key` alone, from `id` on.
     pub fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
         args.first(self.ids_at - self.keys.len()).iter().chain([key, id]).collect()
+    }
+
+    /// The XREADGROUP request that takes `count` entries of the stream `key` from `id` on, without a budget.
+    pub fn counted(&self, key: &[u8], id: &[u8], count: usize) -> OwnedArgs {
+        let ((group, consumer), count) = (self.group.unwrap_or_default(), count.to_string());
+        let mut request =
+            OwnedArgs::from_iter([&b"XREADGROUP"[..], b"GROUP", group, consumer, b"COUNT", count.as_bytes()]);
+        request.extend(self.claim.into_iter().flat_map(|min_idle| ["CLAIM".into(), min_idle.to_string()]));
+        request.extend(self.no_ack.then_some("NOACK"));
+        request.extend([b"STREAMS", key, id]);
+        request
     }
 
     /// The request with all ids resolved, to be run again when entries have been added.
@@ -188,6 +214,11 @@ pub(crate) fn by_partition<'a>(
     Some(requests.collect_tree())
 }
 
+/// Whether the streams of an XREAD or, `with_group`, XREADGROUP `request` share a budget.
+pub(crate) fn has_budget(request: Args, with_group: bool) -> bool {
+    ReadArgs::parse(request, with_group).is_ok_and(|read| read.budget != Budget::UNLIMITED)
+}
+
 /// Each stream of an XREAD or, `with_group`, XREADGROUP `request`, with the request for it alone. Empty if the request is invalid, or
 /// changes groups and never blocks: it then stays atomic.
 pub(crate) fn by_stream(request: Args<'_>, with_group: bool) -> impl Iterator<Item = (&[u8], OwnedArgs)> {
@@ -220,6 +251,20 @@ struct Extent<'a> {
 fn extent_read<'a>(stream: &Stream, key: &[u8], request: Args<'a>) -> Option<Extent<'a>> {
     let with_group = table::find(request).ok()?.command.may_change();
     let read = ReadArgs::parse(request, with_group).ok()?;
+    let mut extent = extent_by_count(stream, key, &read)?;
+    if read.budget.most_bytes() != usize::MAX && read.keys.iter().filter(|other| *other == key).count() == 1 {
+        let new = extent.after.next().into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
+        extent.count = read.budget.decisive(new.take(extent.count).map(|entry| size_of_entry(Some(entry))));
+        // CLAIM passes over an entry that has been deleted.
+        let size =
+            |id: &StreamId| stream.range(*id, *id).next().map_or(0, |entry| size_of_entry(Some(entry)));
+        extent.pending.truncate(read.budget.decisive(extent.pending.iter().map(size)));
+    }
+    Some(extent)
+}
+
+/// [`extent_read`], whatever the sizes of the entries.
+fn extent_by_count<'a>(stream: &Stream, key: &[u8], read: &ReadArgs<'a>) -> Option<Extent<'a>> {
     let ids =
         Vec::from_iter(read.keys.iter().zip(read.ids).filter(|(other, _)| *other == key).map(|(_, id)| id));
     let mut extent = Extent { after: stream.last_id, count: 0, group: None, pending: Vec::new() };
@@ -298,7 +343,7 @@ fn unless_waited(
     }
 }
 
-/// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
+/// XREAD [COUNT count] [MAXCOUNT count] [MAXSIZE bytes] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, false)?;
     let mut after = Vec::with_capacity(read.ids.len());
@@ -322,14 +367,18 @@ fn xread(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let reply = cx.out.mark();
     let map = open_streams(cx.out);
-    let mut streams = 0;
+    let (mut streams, mut budget) = (0, read.budget);
     for (key, after) in read.keys.iter().zip(&after) {
         let stream = unless_waited(cx.keys.peek_as::<Stream>(key), waited)?;
         let (Some(stream), Some(start)) = (stream, after.next()) else { continue };
         if stream.is_empty() || stream.last_id <= *after {
             continue;
         }
-        let mut entries = stream.range(start, StreamId::MAX).take(read.count).peekable();
+        let (range, mut count) = (|count| stream.range(start, StreamId::MAX).take(count), read.count);
+        if read.budget != Budget::UNLIMITED {
+            count = budget.spend(key, range(count).map(|entry| size_of_entry(Some(entry)))).unwrap_or(0);
+        }
+        let mut entries = range(count).peekable();
         if entries.peek().is_none() {
             continue;
         }

@@ -144,7 +144,7 @@ pub(super) const UPSTREAM: Group = Group {
             "Beginnings of keys that are not hashed, as with PHP's OPT_PREFIX_KEY.",
         )
         .shared(),
-        row("upstream-eject", BOOL, "no", "In proxy mode, a failing server's keys go to the others until it answers.")
+        row("upstream-eject", BOOL, "no", "In proxy mode, a failing server's keys go to the others. It returns without those that have changed.")
             .shared(),
         row("upstream-read-replicas", BOOL, "no", "In proxy mode, reads may go to the replicas of Redis servers.")
             .shared(),
@@ -420,7 +420,7 @@ pub(super) const SCRIPTS_AND_EVENTS: Group = Group {
             "notify-keyspace-events",
             Kind::EventClasses,
             "",
-            "Classes of keyspace events to publish: K and E choose the channels, then g $ l s h z x e t d m n, or \
+            "Classes of keyspace events to publish: K and E choose the channels, then g $ l s h z x e t d m n o c, or \
              A for most of them; empty publishes none. S T I V add channels that name the fields of hashes.",
         ).shared(),
     ],
@@ -462,7 +462,7 @@ pub(super) const SNAPSHOTS: Group = Group {
             "rdb-version-check",
             Kind::Enum(&["strict", "relaxed"]),
             "strict",
-            "Refuse snapshots and dumps of later versions.",
+            "Whether RESTORE refuses a dump whose version is above 81. Files and imports are never refused for their version.",
         ),
         row(
             "skip-unknown-types",

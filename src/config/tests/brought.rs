@@ -65,19 +65,19 @@ fn no_complaint_shows_a_secret() {
 fn directives_and_values_of_redis_8_are_accepted() {
     let config = read(
         "array-slice-size 4096\narray-sparse-kmax 10\nlookahead 8\nstream-idmp-duration 100\n\
-         maxmemory-policy allkeys-lrm\nnotify-keyspace-events KEgoc\nmptcp yes\n\
+         maxmemory-policy allkeys-lrm\nnotify-keyspace-events KEgoca\nmptcp yes\n\
          repl-diskless-load flushdb\ncluster-slot-stats-enabled cpu net\nlocale-collate en_US.UTF-8\n",
     )
     .expect("correct");
     assert_eq!(
         [one(&config, "maxmemory-policy"), one(&config, "notify-keyspace-events")],
-        ["allkeys-lrm", "gKE"]
+        ["allkeys-lrm", "gocKE"]
     );
     let vain = config.set_in_vain().expect("some have no effect");
-    for part in ["lookahead", "KEgoc (taken as \"KEg\")", "mptcp"] {
+    for part in ["lookahead", "KEgoca (taken as \"KEgoc\")", "mptcp"] {
         assert!(vain.contains(part), "{vain}");
     }
-    change(&config, &[("notify-keyspace-events", "KEgoc")]).expect_err("only a start goes on without it");
+    change(&config, &[("notify-keyspace-events", "KEgoca")]).expect_err("only a start goes on without it");
 }
 
 #[test]

@@ -64,6 +64,29 @@ impl Keys<'_> {
         self.notify(class, event, db, key);
     }
 
+    /// The type of the value of `key`, which is about to be replaced, if there are events for that.
+    #[inline]
+    pub(crate) fn type_to_overwrite(&self, key: &[u8]) -> Option<&'static str> {
+        let is_wanted = self.state.notifies(notify::OVERWRITTEN | notify::TYPE_CHANGED);
+        if is_wanted { self.peek(key).map(|entry| entry.type_name()) } else { None }
+    }
+
+    /// Publishes that the value of `key` has replaced one of the type `old`, if any.
+    #[inline]
+    pub(crate) fn note_overwritten(&mut self, key: &[u8], old: Option<&'static str>) {
+        if let Some(old) = old {
+            self.notify_overwritten(key, old);
+        }
+    }
+
+    #[cold]
+    fn notify_overwritten(&mut self, key: &[u8], old: &str) {
+        self.event(notify::OVERWRITTEN, "overwritten", key);
+        if self.peek(key).is_some_and(|entry| entry.type_name() != old) {
+            self.event(notify::TYPE_CHANGED, "type_changed", key);
+        }
+    }
+
     /// Publishes an event that is not a change of its own.
     #[inline]
     pub fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {

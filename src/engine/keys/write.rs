@@ -31,6 +31,7 @@ impl Keys<'_> {
         tags: Option<Tags>,
     ) {
         let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
+        let overwritten = if tags.is_some() { self.type_to_overwrite(key) } else { None };
         let (at, h, seen) = self.locate(key);
         if self.is_cache() {
             self.note_put(at, h, key);
@@ -63,6 +64,7 @@ impl Keys<'_> {
                 }
             }
         }
+        self.note_overwritten(key, overwritten);
     }
 
     /// Sets the object of `key`, replacing any old value.

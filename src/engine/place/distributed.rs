@@ -45,7 +45,7 @@ pub(crate) fn concerns_connection(command: &Command) -> bool {
             !is_on_keys && !command.is(Fact::Anywhere)
         }
         Group::PubSub => crate::engine::pubsub::answers_by_messages(command),
-        _ => false,
+        _ => command.is(Fact::OfConnection),
     }
 }
 

@@ -78,6 +78,8 @@ pub struct Pipeline {
     pub ends_batch: bool,
     /// Those for upstream servers, whose replies follow.
     pub(crate) proxied: Option<Box<Proxied>>,
+    /// Whether those have described themselves for the request that runs next.
+    pub(crate) is_described: bool,
     /// The mean size of the answers to earlier ones, in bytes.
     pub answer_bytes: usize,
     /// Whether the answers of the last batch were so long that their records cost more than a round trip.
@@ -95,6 +97,7 @@ impl Default for Pipeline {
             has_local_part: false,
             ends_batch: false,
             proxied: None,
+            is_described: false,
             answer_bytes: 1 << 20,
             has_long_answers: false,
         }

@@ -21,17 +21,23 @@ use crate::engine::table::{self, Row, rename, spec};
 use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::pubsub::Kind;
+use crate::state::upstream::description::{Description, Subject};
 use shoal_protocol::resp::{Args, Mark, OwnedArgs, Proto, Span};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 const UNTRACKED: &str = "the servers' keys cannot be tracked";
+/// For how long the servers' version is taken for known, in ms. Many clients ask for it with each connection.
+const VERSION_LIFETIME_MS: u64 = 1000;
 
 /// The requests of a connection that upstream servers are to answer, in the order of their replies. There is none if the
-/// servers only have to be probed, or to learn of its subscriptions.
+/// servers only have to be probed or described, or to learn of its subscriptions.
 #[derive(Default)]
 pub(crate) struct Proxied {
     pub requests: Vec<Request>,
+    /// What the servers are to be asked about for the next request.
+    pub subject: Option<Subject>,
     /// The words of all of them.
     bytes: Vec<u8>,
     spans: Vec<Span>,
@@ -119,6 +125,37 @@ pub(crate) fn is_before_redis(state: &State, client: &Client) -> bool {
         && !client.shared.has_flag(client_flag::SENTINEL)
 }
 
+/// Whether a connection is told of its servers in place of this node. The node's own connections, as for the admin port, and other nodes
+/// mean this node.
+fn sees_servers(state: &State, client: &Client) -> bool {
+    state.upstreams.is_proxied(client.db)
+        && !client.is_peer()
+        && !client.shared.has_flag(client_flag::SENTINEL | client_flag::INTERNAL | client_flag::EMBEDDED)
+}
+
+/// What the servers of a connection have last said on a `subject`; `None` if it is told of this node.
+pub(crate) fn description(state: &State, client: &Client, subject: Subject) -> Option<Arc<Description>> {
+    let upstream = sees_servers(state, client).then(|| state.upstreams.of(client.db))??;
+    Some(upstream.description(subject).unwrap_or_default())
+}
+
+/// What the servers have to be asked about before a request runs here.
+fn missing_description(state: &State, client: &Client, command: &Command, args: Args) -> Option<Subject> {
+    match sees_servers(state, client).then(|| command.in_proxy.of(state, args))? {
+        InProxy::Describes(subject) => (!client.pipeline.is_described).then_some(subject),
+        InProxy::NamesVersion => {
+            let is_due = || {
+                state
+                    .upstreams
+                    .of(client.db)
+                    .is_some_and(|it| it.claim_survey(Subject::Info, VERSION_LIFETIME_MS))
+            };
+            (!client.pipeline.is_described && is_due()).then_some(Subject::Info)
+        }
+        _ => None,
+    }
+}
+
 /// Has the servers learn of the subscriptions that a connection has made before proxy mode began.
 pub(crate) fn relay_subscriptions(state: &State, client: &mut Client) {
     let own = &client.subscriptions;
@@ -139,6 +176,7 @@ pub(crate) fn pass<'a>(
     let proxied = context.client.pipeline.proxied.get_or_insert_with(|| {
         Box::new(Proxied {
             requests: Vec::with_capacity(8),
+            subject: None,
             bytes: Vec::with_capacity(1024),
             spans: Vec::with_capacity(48),
         })
@@ -169,7 +207,9 @@ pub(in crate::engine) fn intercept(
     let form = match is_passed(state, client, command, args, is_queued) {
         Err(error) => Err(error),
         Ok(true)
-            if (command.group == Group::PubSub || command.is(Fact::Foreign))
+            if (command.group == Group::PubSub
+                || command.is(Fact::Foreign)
+                || command.flags.has(flag::ADMIN))
                 && state.upstreams.need_probe(client.db) =>
         {
             context.client.pipeline.proxied.get_or_insert_default();
@@ -211,6 +251,10 @@ pub(in crate::engine) fn intercept(
         }
         // What runs here, such as INFO, comes after the requests before it.
         Ok(None) if context.client.pipeline.proxied.is_some() && !command.is(Fact::AheadOfProxied) => {
+            Some(Flow::Contended)
+        }
+        Ok(None) if let Some(subject) = missing_description(state, context.client, command, args) => {
+            context.client.pipeline.proxied.get_or_insert_default().subject = Some(subject);
             Some(Flow::Contended)
         }
         Ok(None) => {
@@ -296,6 +340,9 @@ fn is_passed(
         };
     }
     if !is_proxied {
+        if command.may_change() && !command.keys.is_empty() {
+            state.upstreams.note_own_write(client.db);
+        }
         return Ok(false);
     }
     if command.keys.iter().any(|spec| spec.usage != spec::NO_KEY) {
@@ -314,17 +361,24 @@ fn is_passed(
             Ok(true)
         };
     }
-    match command.in_proxy {
+    match command.in_proxy.of(state, args) {
         _ if command.is(Fact::Anywhere) || command.group == Group::Transactions => Ok(false),
         InProxy::Publishes if is_before_redis(state, client) => Ok(true),
+        _ if command.flags.has(flag::ADMIN)
+            && matches!(command.in_proxy, InProxy::Depends(_))
+            && !sees_servers(state, client) =>
+        {
+            Ok(false)
+        }
         _ if is_queued => refuse("a transaction can only have commands on keys"),
         InProxy::Subscribes(_) | InProxy::CountsSubscribers => Ok(is_before_redis(state, client)),
         // The servers then get scripts only with a guard, and know them by other digests.
         _ if command.is(Fact::KeepsScripts) && rename::concerns_scripts(&state.config) => Ok(false),
         InProxy::Passed => Ok(true),
-        InProxy::Answered => Ok(false),
+        InProxy::PassedToRedis if is_before_redis(state, client) => Ok(true),
+        InProxy::PassedToRedis => refuse("the servers have no such setting"),
+        InProxy::Answered | InProxy::Describes(_) | InProxy::NamesVersion => Ok(false),
         InProxy::Refused(why) => refuse(why),
-        InProxy::RefusedIf(applies, why) if applies(args) => refuse(why),
         _ if command.group == Group::Scripting
             || matches!(command.spread, Spread::Slot | Spread::Cursor)
             || table::is_whole(command) && command.flags.any(flag::READONLY | flag::WRITE)

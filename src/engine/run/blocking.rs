@@ -361,7 +361,10 @@ pub(crate) fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms
             (command.inspect.has_news)(found, key, waiter.request.as_args())
         }
         (Group::Stream, _) => needs_key,
-        (Group::List, object) => matches!(object, Some(Object::List(_))),
+        (Group::List, Some(Object::List(list))) => {
+            list.len() >= (command.inspect.least_elements)(waiter.request.as_args())
+        }
+        (Group::List, _) => false,
         (Group::SortedSet, object) => matches!(object, Some(Object::ZSet(_))),
         _ => (command.inspect.is_ready)(entry, now_ms),
     }

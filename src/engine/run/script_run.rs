@@ -157,6 +157,8 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     let looked_ns = cx.clock.now_ns();
     cx.client.request.waiting = Waiting::Denied;
     cx.client.request.in_script = true;
+    // A script has fieldsets of its own.
+    let fieldsets = cx.client.fieldsets.take();
     let mut reply = std::mem::take(cx.out);
     let one_slot = !flags.compatible && !flags.allow_cross_slot && state.config.flag(id::CLUSTER_ENABLED);
     let mut run = Run {
@@ -188,6 +190,7 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     *cx.out = reply;
     cx.client.request.waiting = waiting;
     cx.client.request.in_script = false;
+    cx.client.fieldsets = fieldsets;
     cx.client.select(db);
     cx.keys.db = db;
     ended.map_err(|failure| CmdError::of_script(failure.text, failure.counted))
@@ -288,6 +291,12 @@ impl Run<'_, '_, '_> {
             }
         })?;
         let (command, needs_memory) = (row.command, self.needs_memory(row));
+        let mut completed = None;
+        if command.is(Fact::Completed) {
+            completed = (command.inspect.complete)(self.cx.state, self.cx.client, args)
+                .map_err(|error| String::from_utf8_lossy(error.text()).into_owned())?;
+        }
+        let args = completed.as_ref().map_or(args, OwnedArgs::as_args);
         if self.remote.is_some() {
             record::report::end_if_long(self.cx.state, self.cx.stats, self.cx.client, args);
         }

@@ -1,7 +1,9 @@
 //! What sets a few commands apart, beyond what COMMAND INFO tells. The stages ask a row for these facts and never compare its
 //! name, so a new command needs only its row.
 
+use crate::state::State;
 use crate::state::pubsub::Kind;
+use crate::state::upstream::description::Subject;
 use crate::store::extra::Extra;
 use crate::store::types::list::End;
 use crate::store::types::zset::ZSet;
@@ -103,6 +105,10 @@ pub(crate) enum Fact {
     NotOfSentinel,
     /// It may change the name of its connection.
     NamesClient,
+    /// Its connection adds to its arguments before it is queued or placed (`Inspect::complete`).
+    Completed,
+    /// It changes its connection, although its group is that of a type.
+    OfConnection,
 }
 
 /// What proxy mode does with a command.
@@ -112,21 +118,33 @@ pub(crate) enum InProxy {
     ByKeys,
     /// This node answers it.
     Answered,
+    /// This node answers it, once the servers have described themselves.
+    Describes(Subject),
+    /// The same for their version alone, which need not be asked for each time.
+    NamesVersion,
     /// The servers answer it, although it has no keys.
     Passed,
+    /// They do if they are whole Redis servers.
+    PassedToRedis,
     /// It concerns channels. These are at the servers if those speak RESP, and else at this node.
     Publishes,
     Subscribes(Kind),
     CountsSubscribers,
     /// It is refused, for this reason.
     Refused(&'static str),
-    /// It is refused if its arguments are such.
-    RefusedIf(fn(Args) -> bool, &'static str),
+    /// Its arguments decide among the others.
+    Depends(fn(&State, Args) -> InProxy),
 }
 
 impl InProxy {
     /// For commands that write out all keys.
     pub(crate) const INCOMPLETE: InProxy = InProxy::Refused("it would leave out the servers' keys");
+
+    /// What holds for a request with these `args`.
+    #[inline]
+    pub(crate) fn of(self, state: &State, args: Args) -> InProxy {
+        if let InProxy::Depends(decide) = self { decide(state, args) } else { self }
+    }
 }
 
 /// What a server that follows the cluster is sent for a write that replicas run themselves (`keys/exported.rs`).
@@ -178,7 +196,7 @@ pub(crate) enum Edit {
     Pop(End),
     /// The end that the request names after its keys, from which it takes.
     PopNamed,
-    /// The ends that the request names, between which it moves an element.
+    /// The ends that the request names, between which it moves elements.
     Move,
     /// The back of its source, and the front of its destination.
     MoveLast,

@@ -14,7 +14,7 @@ use crate::store::entry::Entry;
 use crate::store::partial::{Extent, Part, Selection};
 use crate::store::types::stream::Stream;
 use crate::store::value::Object;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, OwnedArgs};
 use std::time::Duration;
 
 /// The argument that is a timeout, and its unit in seconds.
@@ -30,6 +30,8 @@ pub(crate) struct Inspect {
     pub(crate) has_news: fn(&Stream, &[u8], Args) -> bool,
     /// Whether the entry of a key, at this Unix time in ms, may let any other waiting request succeed.
     pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
+    /// The number of elements that a list must have for a waiting request.
+    pub(crate) least_elements: fn(Args) -> usize,
     /// The group that a request reads on, and how many of its new entries it takes at most.
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
@@ -65,6 +67,9 @@ pub(crate) struct Inspect {
     pub(crate) timeout: fn(Args<'_>) -> Option<Timeout<'_>>,
     /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
     pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
+    /// For a command with [`Fact::Completed`](super::facts::Fact::Completed): the request that runs in place of this one, if any. It has
+    /// in its arguments what it needs of the connection, so any node can run it.
+    pub(crate) complete: fn(&State, &mut Client, Args) -> Result<Option<OwnedArgs>, CmdError>,
     pub(crate) redefinition: Option<Redefinition>,
     /// For a command whose JSON paths another thread can evaluate.
     pub(crate) paths: Option<Paths>,
@@ -132,6 +137,7 @@ impl Inspect {
     pub(crate) const NONE: Inspect = Inspect {
         has_news: |_, _, _| true,
         is_ready: |entry, _| entry.is_some(),
+        least_elements: |_| 1,
         group_demand: |_| None,
         part_used: None,
         select: |_, _| None,
@@ -148,6 +154,7 @@ impl Inspect {
         key_pattern: |_| None,
         timeout: |args| Some((args.get(args.len() - 1)?, 1.0)),
         refusal_on_each: |_| None,
+        complete: |_, _, _| Ok(None),
         redefinition: None,
         paths: None,
         walk: None,

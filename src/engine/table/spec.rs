@@ -208,6 +208,8 @@ pub const SUB_INSERT: &[KeySpec] = &[at(2, 0, 1, &[RW, Insert])];
 pub const SUB_DELETE: &[KeySpec] = &[at(2, 0, 1, &[RW, Delete])];
 /// The key of a subcommand, which is changed.
 pub const SUB_UPDATE: &[KeySpec] = &[at(2, 0, 1, &[RW, Update])];
+/// A subcommand's key, which is overwritten.
+pub(crate) const SUB_OVERWRITE: &[KeySpec] = &[at(2, 0, 1, &[OW, Update])];
 
 /// One key, which is changed in a way that COMMAND INFO does not tell.
 pub(crate) const CHANGE: &[KeySpec] = &[at(1, 0, 1, &[RW])];

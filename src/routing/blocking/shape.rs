@@ -17,6 +17,8 @@ pub(super) enum Shape {
     Read,
     /// As a distributed transaction, once its source has an element.
     Move,
+    /// As a distributed transaction, as its streams share a budget. Once it waits, on the first stream that has entries.
+    Budgeted,
     /// As a distributed transaction. Invalid requests go this way too, so that the command itself reports the error.
     Whole,
 }
@@ -24,7 +26,9 @@ pub(super) enum Shape {
 /// The shape of a request, and the keys that it waits for; `None` if there is no memory for these.
 pub(super) fn of(command: &Command, args: Args) -> Option<(Shape, Vec<Awaited>)> {
     let (shape, keys) = if command.group == Group::Stream {
-        (Shape::Read, collect(stream::read::by_stream(args, command.may_change()))?)
+        let shape =
+            if stream::read::has_budget(args, command.may_change()) { Shape::Budgeted } else { Shape::Read };
+        (shape, collect(stream::read::by_stream(args, command.may_change()))?)
     } else if command.inspect.takes_from_first {
         (Shape::Pop, by_queue(command, args)?)
     } else {
@@ -70,8 +74,11 @@ fn by_queue(command: &Command, args: Args) -> Option<Vec<Awaited>> {
 }
 
 fn is_valid_move(args: Args) -> bool {
-    let last = args.len() - 1;
-    blocking::timeout(args, last).is_ok() && (3..last).all(|at| list::end(&args[at]).is_ok())
+    // The timeout follows the keys, and the ends if the command has any.
+    let timeout_at = (args.len() - 1).min(5);
+    blocking::timeout(args, timeout_at).is_ok()
+        && (3..timeout_at).all(|at| list::end(&args[at]).is_ok())
+        && list::moving::has_valid_options(args)
 }
 
 /// Whether the keys of a request lie in several partitions.

@@ -29,6 +29,12 @@ impl EventCount {
         self.changed.notify_waiters();
     }
 
+    /// Takes one off.
+    pub(crate) fn decrease(&self) {
+        self.now.fetch_sub(1, Ordering::AcqRel);
+        self.changed.notify_waiters();
+    }
+
     /// Raises the value to at least `least`.
     pub fn raise(&self, least: u64) {
         self.now.fetch_max(least, Ordering::AcqRel);

@@ -9,6 +9,8 @@
 //! be told to decode long values itself as it reads them, so that they are not in memory twice.
 //! [`Record`] encodes a key, in steps if it is large, and [`FileWriter`] makes a file of records.
 //!
+//! A later version than Shoal knows is read like the newest, as versions only add types and opcodes. Such a file fails at the first of these.
+//!
 //! What only Shoal knows of a key is in a field named `shoal-key` before it, which the others skip: a version byte, then
 //! sections of a tag byte and a string. `FORMATS.md` describes it.
 //!
@@ -39,6 +41,10 @@ use std::{fmt, io};
 
 /// The codes that begin items other than keys.
 mod opcode {
+    /// Codes are counted down from 255, and types up from 0. This is far from both.
+    pub const LOWEST: u8 = 192;
+    /// In Redis, the names of a template's fields.
+    pub const TEMPLATE: u8 = 242;
     /// In Redis, data that modules attach to a key; in Valkey, slots that are being imported.
     pub const VENDOR: u8 = 243;
     pub const SLOT_SIZES: u8 = 244;
@@ -83,16 +89,23 @@ impl Version {
     pub(crate) const COMMON: Version = Version(super::VERSION);
     /// Redis's first with such fields, that of 7.4.
     pub(crate) const REDIS_FIELDS: Version = Version(12);
-    /// Valkey's first with such fields, that of 9.0. It is also its newest that can be read.
+    /// Valkey's first with such fields, that of 9.0. It is also its newest that Shoal knows.
     pub(crate) const VALKEY_FIELDS: Version = Version(super::VALKEY_VERSION);
-    /// The newest of Redis that can be read, that of 8.8.
-    const REDIS_NEWEST: Version = Version(14);
+    /// Redis's first with arrays, that of 8.8.
+    const REDIS_ARRAYS: Version = Version(14);
+    /// The newest of Redis that Shoal knows, that of 8.10.
+    const REDIS_NEWEST: Version = Version(super::TEMPLATES_VERSION);
     /// The first that ends with a checksum.
     const CHECKED: Version = Version(5);
 
     /// The oldest with hash fields that expire, of Valkey or of Redis.
     pub(crate) fn with_fields(for_valkey: bool) -> Version {
         if for_valkey { Version::VALKEY_FIELDS } else { Version::REDIS_FIELDS }
+    }
+
+    /// Whether it is one of Redis, and not older than `first`.
+    fn is_redis_from(self, first: Version) -> bool {
+        !self.is_valkey() && self.0 >= first.0
     }
 
     fn is_valkey(self) -> bool {
@@ -128,8 +141,6 @@ pub(crate) enum Cause {
     NoMemory(String),
     /// It does not begin as an RDB file does.
     NotRdb,
-    /// The server that it is named after, and its version.
-    TooNew(&'static str, u16),
     Checksum,
     /// What is wrong.
     Corrupt(String),
@@ -155,12 +166,6 @@ impl fmt::Display for Cause {
             Cause::NotRdb => {
                 write!(f, "not an RDB file: it begins with neither REDIS nor VALKEY and a version")
             }
-            Cause::TooNew(server, version) => write!(
-                f,
-                "{server}'s RDB version {version} is too new: Shoal reads Redis's up to {} and Valkey's up to {}",
-                Version::REDIS_NEWEST.0,
-                Version::VALKEY_FIELDS.0
-            ),
             Cause::Checksum => write!(f, "wrong checksum: the file is corrupt"),
             Cause::Corrupt(what) => write!(f, "the file is corrupt: {what}"),
             Cause::Unknown(unknown) => write!(f, "{unknown}; {SKIP_ADVICE}"),

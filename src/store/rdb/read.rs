@@ -125,6 +125,11 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
+    /// The unread part of input that is in memory.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     /// Reads a byte.
     pub fn byte(&mut self) -> Option<u8> {
         self.array().map(|[byte]| byte)

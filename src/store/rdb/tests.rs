@@ -296,6 +296,28 @@ fn a_footer_must_be_right_unless_allowed_otherwise() {
 }
 
 #[test]
+fn dumps_of_template_hashes_are_read_with_or_without_a_checksum() {
+    let string = |words: &[&str]| {
+        let listpack = Listpack::of(words.iter().map(|word| word.as_bytes()));
+        [&[listpack.byte_len() as u8][..], listpack.as_bytes()].concat()
+    };
+    let unsigned = |parts: &[&[u8]], version: u8| [&parts.concat()[..], &[version], &[0; 9]].concat();
+    let expected = read(&with_footer(b"\x04\x02\x01a\x011\x01b\x01x".to_vec(), 10));
+    for names in [&[&b"\0"[..], &string(&["a", "b"])].concat()[..], b"\x01\x02\x01a\x01b"] {
+        assert_eq!(read(&with_footer([b"\x1f", names, b"\xc0\x01\x01x"].concat(), 15)), expected);
+        let small = |values: &[&str], version| read(&unsigned(&[b"\x1d", names, &string(values)], version));
+        assert_eq!(small(&["9", "1", "x"], 15), expected);
+        assert_eq!(small(&["9", "1", "x"], 14), Err(RestoreError::Footer));
+        for wrong in [&["9", "1"][..], &["id", "1", "x"], &[]] {
+            assert_eq!(small(wrong, 15), Err(RestoreError::Format));
+        }
+    }
+    for body in [&b"\x1f\x01\x00"[..], b"\x1f\x01\x02\x01a\x01a\x01x\x01y", b"\x20\x00\x01x"] {
+        assert_eq!(read(&unsigned(&[body], 15)), Err(RestoreError::Format));
+    }
+}
+
+#[test]
 fn values_that_make_no_sense_are_refused() {
     for body in [
         &b"\x00"[..],                                     // empty

@@ -15,7 +15,7 @@ use crate::engine::table::Row;
 use crate::engine::table::command::Group;
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
-use crate::upstream::Exchange;
+use crate::upstream::{Effect, Exchange};
 use items::{Change, Depth, Item};
 use scratch::Work;
 use shoal_protocol::memcache::{KeyScratch, Request, Verb, binary, write};
@@ -197,6 +197,8 @@ async fn update(
     until: Instant,
 ) -> Result<Vec<u8>, Fault> {
     loop {
+        // An ejected server may have an item to change, even if its stand-in has none.
+        keys.iter().for_each(|key| _ = exchange.place(key, Effect::Writes));
         keys.iter().for_each(|key| items::ask(&mut exchange, key, Depth::Whole));
         exchange.finish().await;
         let before = items::fetched(&exchange, 0, keys, Depth::Whole)?;

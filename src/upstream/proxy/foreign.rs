@@ -60,7 +60,7 @@ pub(super) fn split<'a>(command: &Command, args: Args<'a>) -> (Args<'a>, Args<'a
 /// Sends a request. It counts as a write, so it is never sent twice, or to a replica.
 pub(super) fn command<'a>(exchange: &mut Exchange, args: Args<'a>) -> Result<Step<'a>, Fault> {
     let send = move |exchange: &mut Exchange, keyed: OwnedArgs| {
-        let target = common_target(exchange.pool(), [(table::FOREIGN.command, keyed.as_args())], None);
+        let target = common_target(exchange, [(table::FOREIGN.command, keyed.as_args())], None);
         target.map(|to| exchange.send(&to, Expect::Resp(1), Effect::Writes, |out| args.write_request(out)))
     };
     if let Some(positions) = known(exchange.pool(), args) {

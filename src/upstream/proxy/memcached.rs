@@ -71,7 +71,7 @@ pub(super) fn write_store(out: &mut Vec<u8>, store: &Store, data: &[u8]) {
 pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
     let mut relay = |key: &[u8], expect, write: &dyn Fn(&mut Vec<u8>)| {
         check_key(key)?;
-        let target = exchange.pool().place(key);
+        let target = exchange.place(key, Effect::Writes);
         Ok(Step::Relay(exchange.send(&target, expect, Effect::Writes, write), Effect::Writes))
     };
     match parse_text(raw) {
@@ -85,22 +85,26 @@ pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a
             relay(key, Expect::Line, &|out| write_line(out, "touch", key, [exptime.into()]))
         }
         Request::Delete { key, .. } => relay(key, Expect::Line, &|out| write_line(out, "delete", key, [])),
-        Request::Get { keys, with_cas } => {
-            get(exchange, if with_cas { "gets" } else { "get" }, keys, usize::MAX)
-        }
+        Request::Get { keys, with_cas } => get(exchange, if with_cas { "gets" } else { "get" }, keys, false),
         Request::Gat { exptime, keys, with_cas } => {
-            get(exchange, &format!("{} {exptime}", if with_cas { "gats" } else { "gat" }), keys, MAX_GAT_KEYS)
+            get(exchange, &format!("{} {exptime}", if with_cas { "gats" } else { "gat" }), keys, true)
         }
         Request::FlushAll { delay, .. } => Ok(flush(exchange, delay, write::OK.into())),
         request => meta(exchange, &request, raw),
     }
 }
 
-/// Sends each server lines that begin with `verb` and have at `most` so many of its `keys`.
-fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, most: usize) -> Result<Step<'a>, Fault> {
+/// The effect by which a read is placed. One that `touches` its item counts as a write, as an ejected server misses the new lifetime.
+fn placed_as(touches: bool) -> Effect {
+    if touches { Effect::Writes } else { Effect::Reads }
+}
+
+/// Sends each server lines that begin with `verb` and have its `keys`.
+fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, touches: bool) -> Result<Step<'a>, Fault> {
+    let most = if touches { MAX_GAT_KEYS } else { usize::MAX };
     keys.clone().try_for_each(check_key)?;
     if let (Some(key), None) = (keys.clone().next(), keys.clone().nth(1)) {
-        let target = exchange.pool().place(key);
+        let target = exchange.place(key, placed_as(touches));
         let number =
             exchange.send(&target, Expect::Values, Effect::Reads, |out| write_line(out, verb, key, []));
         return Ok(Step::then(move |exchange, out| {
@@ -115,7 +119,7 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, most: usize) -
     let (keys, first): (Vec<&[u8]>, _) = (keys.collect(), exchange.len());
     // For each key, which of the lines has it.
     let mut lines = vec![0; keys.len()];
-    let placed = by_target(exchange.pool(), keys.iter().copied());
+    let placed = by_target(exchange, keys.iter().copied(), placed_as(touches));
     for group in placed.chunk_by(|a, b| a.0 == b.0).flat_map(|group| group.chunks(most)) {
         let number = exchange.send(&group[0].0, Expect::Values, Effect::Reads, |out| {
             out.extend_from_slice(verb.as_bytes());
@@ -170,12 +174,15 @@ fn meta<'a>(exchange: &mut Exchange, request: &Request<'a>, raw: &'a [u8]) -> Re
     if line.contains(&0) {
         return Err(Fault::new("memcached takes no zero byte in a line"));
     }
-    let target = exchange.pool().place(request.key(&mut KeyScratch::default()).unwrap_or_default());
     let (expect, effect, data) = match request {
         Request::MetaSet { data, .. } => (Expect::Stored, Effect::Writes, Some(*data)),
         Request::MetaGet(_) | Request::MetaDebug(_) => (Expect::Meta, Effect::Reads, None),
         _ => (Expect::Meta, Effect::Writes, None),
     };
+    let touches = effect != Effect::Reads
+        || matches!(request, Request::MetaGet(meta) if meta.has(b'T') || meta.has(b'N'));
+    let target =
+        exchange.place(request.key(&mut KeyScratch::default()).unwrap_or_default(), placed_as(touches));
     let write_request = move |out: &mut Vec<u8>, has_length_flag: bool| {
         for (at, word) in words.enumerate().filter(|(at, word)| *at < 2 || word[0] != b'q') {
             out.extend((at == 2 && has_length_flag).then_some(b'S'));
@@ -278,7 +285,8 @@ pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<
         quiet @ (0x19 | 0x1a) => quiet - 0x0b,
         loud => loud,
     };
-    let target = exchange.pool().place(frame.request.key().unwrap_or_default());
+    let touches = !matches!(frame.request, binary::Request::Get { .. });
+    let target = exchange.place(frame.request.key().unwrap_or_default(), placed_as(touches));
     let number = exchange.send(&target, Expect::Binary, effect, |out| {
         let start = out.len();
         out.extend_from_slice(raw);

@@ -7,7 +7,8 @@
 //! The client is also subscribed at this node, which confirms, lists and limits it as any other subscriber. Its [`Relay`] follows
 //! those subscriptions, and delivers messages as mail.
 //!
-//! Invariant: a subscription is confirmed only once all servers that answer have it, and no message follows its end.
+//! Invariant: a subscription is confirmed only once all servers that answer have it, and no message follows its end. If a server gets it
+//! later, messages may have been missed, so the client is disconnected.
 
 mod identity;
 mod link;
@@ -24,6 +25,7 @@ use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::clients::{ClientShared, Mail};
 use crate::state::pubsub::{Kind, encode, has_event_prefix};
+use crate::upstream::slots::MESSAGES;
 use crate::upstream::{Dialect, Effect, Exchange, Pool, Target, pool};
 use crate::worker::tasks::spawn_local;
 use link::Link;
@@ -62,7 +64,7 @@ fn sources(pool: &Pool, (kind, name): &Topic) -> Vec<usize> {
         // Keyspace events stay at their node. A pattern that also matches other channels would get their messages many times.
         Some(_) if !has_event_prefix(name) => {
             // PUBLISH goes there too, and so counts the subscribers.
-            vec![pool.resolve(Target::Slot(0))]
+            vec![pool.resolve(Target::Slot(MESSAGES))]
         }
         _ => pool.primaries(),
     }
@@ -139,6 +141,7 @@ impl OwnedRelay {
             db: Cell::new(client.db),
             other_needs: Notify::new(),
             topics: RefCell::default(),
+            fresh: RefCell::default(),
             held: RefCell::default(),
             links: RefCell::default(),
         });
@@ -160,6 +163,8 @@ pub(super) struct Relay {
     /// Tells of another database, the first subscription, or the end of the last.
     other_needs: Notify,
     topics: RefCell<BTreeSet<Topic>>,
+    /// Those of them that the servers are getting for the first time.
+    fresh: RefCell<BTreeSet<Topic>>,
     /// The messages that arrive while a subscription may still be refused.
     held: RefCell<Option<Vec<(Topic, Mail)>>>,
     links: RefCell<BTreeMap<Place, OwnedLink>>,
@@ -168,13 +173,18 @@ pub(super) struct Relay {
 impl Relay {
     /// Subscribes at the servers of database `db` to all `names`, or to none. A server that fails is told when it is back.
     pub(super) async fn subscribe(&self, db: usize, kind: Kind, names: Args<'_>) -> Result<(), Fault> {
-        if self.db.replace(db) != db {
+        let has_moved = self.db.replace(db) != db;
+        if has_moved {
+            self.fresh.replace(self.topics.borrow().clone());
             self.other_needs.notify_one();
         }
         let pool = self.pool().ok_or_else(|| Fault::new("proxy mode has just ended"))?;
         // A subscription follows no redirection.
         if let Some(slots) = pool.slots.as_ref().filter(|slots| kind == Kind::Shard || !slots.is_known()) {
             slots.fresh_map(&pool).await.map_err(Fault::new)?;
+        }
+        if has_moved {
+            self.rearrange(&pool);
         }
         let mut added: Vec<Topic> = names.iter().map(|name| (kind, name.into())).collect();
         added.retain(|topic| self.set(topic, true));
@@ -194,7 +204,15 @@ impl Relay {
     /// Waits until the servers know what the client has changed at this node.
     pub(super) async fn settle(&self) {
         // A message that has just arrived may have taken over the changes.
-        if self.catch_up() || self.links.borrow().values().any(|owned| !owned.link.is_used()) {
+        let has_work = self.catch_up() || !self.fresh.borrow().is_empty();
+        if has_work || self.links.borrow().values().any(|owned| !owned.link.is_used()) {
+            // Subscriptions from before proxy mode may be the first to need the map.
+            if let Some(pool) = self.pool()
+                && let Some(slots) = pool.slots.as_ref().filter(|slots| !slots.is_known())
+                && slots.fresh_map(&pool).await.is_ok()
+            {
+                self.rearrange(&pool);
+            }
             self.await_answers().await;
             self.close_unused();
         }
@@ -237,6 +255,7 @@ impl Relay {
         }
         let is_new = self.topics.borrow_mut().insert(topic.clone());
         if let Some(pool) = self.pool().filter(|_| is_new) {
+            self.fresh.borrow_mut().insert(topic.clone());
             self.add_to_links(&pool, topic);
         }
         is_new
@@ -254,11 +273,20 @@ impl Relay {
     }
 
     async fn await_answers(&self) {
-        let Some(timeout) = self.pool().map(|pool| pool.settings().timeout) else { return };
-        let began = tokio::time::Instant::now();
+        let (began, timeout) = (tokio::time::Instant::now(), self.pool().map(|pool| pool.settings().timeout));
         // The links may be replaced meanwhile.
-        while let Some(link) = self.links().into_iter().find(|link| link.is_waiting()) {
+        while let Some((link, timeout)) = self.links().into_iter().find(|link| link.is_waiting()).zip(timeout)
+        {
             link.await_answers(began, timeout).await;
+        }
+        self.fresh.take();
+    }
+
+    /// Notes that a `link` has begun to listen for a `topic`.
+    fn note_subscribed(&self, link: &Link, topic: &Topic) {
+        if link.has(topic) && !self.fresh.borrow().contains(topic) {
+            tracing::debug!("client {} is disconnected, as it may have missed messages", self.client.id);
+            self.state.clients.kill(&self.client);
         }
     }
 

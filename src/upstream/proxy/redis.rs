@@ -19,19 +19,19 @@ pub(super) fn command<'a>(
     row: &'static Row,
     args: Args<'a>,
 ) -> Result<Step<'a>, Fault> {
-    let (command, pool) = (row.command, exchange.pool());
+    let (command, pool, effect) = (row.command, exchange.pool(), effect(row.command));
     let target = match command.spread {
         // Only in a cluster does a shard channel have a place, as a key has.
         _ if pubsub::publishes(command) && (command.keys.is_empty() || !pool.is_cluster()) => {
             let number = exchange.send_to_any(Expect::Resp(1), Effect::Writes, |out| args.write_request(out));
             return Ok(Step::Relay(number, Effect::Writes));
         }
-        _ if row.only_key > 0 && row.only_key < args.len() => pool.place(&args[row.only_key]),
+        _ if row.only_key > 0 && row.only_key < args.len() => exchange.place(&args[row.only_key], effect),
         Spread::Keys(stride, merge) if args.len() > 1 + stride && (args.len() - 1).is_multiple_of(stride) => {
             return Ok(split(exchange, command, args, stride, merge));
         }
         // There is one key, or the server refuses the number of arguments.
-        Spread::Keys(..) => pool.place(&args[1]),
+        Spread::Keys(..) => exchange.place(&args[1], effect),
         Spread::Cursor => return Ok(Step::alone(scan(exchange.another(), args))),
         _ if matches!(command.in_proxy, InProxy::CountsSubscribers) => {
             return Ok(Step::alone(pubsub::count(Rc::clone(pool), exchange.dialect(), command, args)));
@@ -39,9 +39,8 @@ pub(super) fn command<'a>(
         _ if command.keys.is_empty() => {
             return Ok(Step::alone(everywhere(Rc::clone(pool), exchange.dialect(), command, args)));
         }
-        _ => common_target(pool, [(command, args)], None)?,
+        _ => common_target(exchange, [(command, args)], None)?,
     };
-    let effect = effect(command);
     let pool = Rc::clone(pool);
     let write = |out: &mut Vec<u8>| guard::write(pool.state(), command, args, out);
     Ok(Step::Relay(exchange.send(&target, Expect::Resp(1), effect, write), effect))
@@ -51,23 +50,23 @@ pub(super) fn effect(command: &Command) -> Effect {
     match command.group {
         Group::Scripting => Effect::Script,
         Group::PubSub => Effect::Writes,
-        _ if command.may_change() => Effect::Writes,
+        _ if command.may_change() || command.is(Fact::Foreign) => Effect::Writes,
         _ => Effect::Reads,
     }
 }
 
 /// The target of all keys of some `requests`, which has to be the `known` one if there is one.
 pub(super) fn common_target<'r>(
-    pool: &Pool,
+    exchange: &Exchange,
     requests: impl IntoIterator<Item = (&'r Command, Args<'r>)>,
     mut known: Option<Target>,
 ) -> Result<Target, Fault> {
-    let is_cluster = pool.is_cluster();
-    let has_several = pool.has_several();
+    let pool = exchange.pool();
+    let (is_cluster, has_several) = (pool.is_cluster(), pool.has_several());
     for (command, args) in requests {
         let mut is_apart = has_several && command.keys.iter().any(|spec| spec.is_open(args));
         let mut add = |key: &[u8]| {
-            let target = pool.place(key);
+            let target = exchange.place(key, effect(command));
             is_apart |= *known.get_or_insert(target) != target;
         };
         let (foreign_keys, words) = foreign::split(command, args);
@@ -85,8 +84,12 @@ pub(super) fn common_target<'r>(
 }
 
 /// The target of a transaction.
-pub(super) fn queue_target(pool: &Pool, queue: &Queue, known: Option<Target>) -> Result<Target, Fault> {
-    common_target(pool, queue.iter().map(|(row, args)| (row.command, args.as_args())), known)
+pub(super) fn queue_target(
+    exchange: &Exchange,
+    queue: &Queue,
+    known: Option<Target>,
+) -> Result<Target, Fault> {
+    common_target(exchange, queue.iter().map(|(row, args)| (row.command, args.as_args())), known)
 }
 
 /// Sends a transaction that watches no keys.
@@ -97,7 +100,8 @@ pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Resu
             write_transaction(&pool, out, queue)
         })
     } else {
-        send_transaction(exchange, queue_target(exchange.pool(), queue, None)?, queue)
+        let target = queue_target(exchange, queue, None)?;
+        send_transaction(exchange, target, queue)
     };
     Ok(Step::then(move |exchange, out| {
         reply(exchange, number, Effect::Writes).map(|all| out.raw(outcome(all)))
@@ -159,7 +163,7 @@ fn split<'a>(
     merge: Merge,
 ) -> Step<'a> {
     let (args, common) = crate::engine::table::spec::own_and_common(command.keys, args);
-    let placed = by_target(exchange.pool(), args.from(1).iter().step_by(stride));
+    let placed = by_target(exchange, args.from(1).iter().step_by(stride), effect(command));
     let (first, effect, mut words) = (exchange.len(), effect(command), Vec::new());
     for group in placed.chunk_by(|a, b| a.0 == b.0) {
         words.clear();
@@ -235,7 +239,7 @@ async fn everywhere(
         words[0] = b"FLUSHDB";
     }
     write_request(&mut request, &words);
-    let effect = if command.flags.has(flag::WRITE) {
+    let effect = if command.flags.any(flag::WRITE | flag::ADMIN) {
         Effect::Writes
     } else if command.may_change() {
         Effect::Script

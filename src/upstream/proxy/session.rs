@@ -75,7 +75,7 @@ impl Session {
         row: &Row,
         args: Args<'a>,
     ) -> Result<Step<'a>, Fault> {
-        let target = common_target(shared.pool(), [(row.command, args)], None)?;
+        let target = common_target(shared, [(row.command, args)], None)?;
         let effect = effect(row.command);
         let time = row.command.inspect.longest_wait(args);
         let mut exchange = self.exchange(shared, time.unwrap_or(FOR_EVER).min(FOR_EVER));
@@ -112,9 +112,8 @@ impl Session {
             }
             let ended = before.take_if(|_| !adds);
             ended.into_iter().for_each(|ended| unwatch(&mut exchange, ended));
-            let target =
-                common_target(exchange.pool(), [(row.command, args)], before.map(|before| before.target))
-                    .inspect_err(|_| before.into_iter().for_each(|before| unwatch(&mut exchange, before)))?;
+            let target = common_target(&exchange, [(row.command, args)], before.map(|before| before.target))
+                .inspect_err(|_| before.into_iter().for_each(|before| unwatch(&mut exchange, before)))?;
             let to = before.map_or(target, |before| Target::Server(before.server));
             let number = exchange.send(&to, Expect::Resp(1), Effect::Reads, |out| args.write_request(out));
             exchange.finish().await;
@@ -138,7 +137,7 @@ impl Session {
         let aborted: &[u8] = if shared.dialect() == Dialect::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
         Step::alone(async move {
             let Some(watched) = self.take_watched(&exchange) else { return Ok(aborted.into()) };
-            queue_target(exchange.pool(), queue, Some(watched.target))
+            queue_target(&exchange, queue, Some(watched.target))
                 .inspect_err(|_| unwatch(&mut exchange, watched))?;
             send_transaction(&mut exchange, Target::Server(watched.server), queue);
             exchange.finish().await;

@@ -1,14 +1,13 @@
 //! Fetches and writes the items of memcached servers.
 
 use super::{Applied, Failed, Found, Lifetime, refused};
-use crate::client::memcached::{is_plain_key, meta, values};
+use crate::client::memcached::{is_plain_key, meta, meta_key, values};
 use crate::engine::keys::text;
 use crate::state::unix_ms;
 use crate::state::warm::write_back::Order;
 use crate::store::entry::{Entry, Extras, Mark, Payload};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use shoal_protocol::memcache::MAX_KEY;
 use std::rc::Rc;
 use std::str::FromStr;
 
@@ -133,15 +132,6 @@ fn exptime(expires_at: Option<i64>) -> Option<String> {
         left_s @ 1..=MAX_RELATIVE_S => Some(left_s.to_string()),
         _ => Some((at_ms / 1000).min(i32::MAX.into()).to_string()),
     }
-}
-
-/// `key` as meta commands take it; `None` if they cannot.
-fn meta_key(key: &[u8]) -> Option<Vec<u8>> {
-    if is_plain_key(key) {
-        return Some(key.to_vec());
-    }
-    let fits = (1..=MAX_KEY / 4 * 3).contains(&key.len());
-    fits.then(|| format!("{} b", BASE64_STANDARD.encode(key)).into_bytes())
 }
 
 /// Whether `reply` says that the server does not know the command.

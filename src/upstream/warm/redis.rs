@@ -43,7 +43,8 @@ pub(super) async fn fetch(state: &State, pool: Rc<Pool>, target: &Target, key: &
         Reply::Null => return Ok(None),
         Reply::Bulk(payload) => {
             let room = state.room_for_payload();
-            let value = rdb::restore_within(&payload, &encoding::limits(state), Leniency::default(), &room);
+            let leniency = Leniency { any_version: true, ..Leniency::default() };
+            let value = rdb::restore_within(&payload, &encoding::limits(state), leniency, &room);
             if room.is_exceeded() {
                 return Err(Refusal::NoRoom);
             }

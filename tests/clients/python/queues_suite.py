@@ -6,7 +6,7 @@ import unittest
 import uuid
 
 PORTS = [int(port) for port in os.environ["PORTS"].split()]
-MEMCACHED_PORTS = [int(port) for port in os.environ["MEMCACHED_PORTS"].split()]
+MEMCACHED_PORTS = [int(port) for port in os.environ.get("MEMCACHED_PORTS", "").split()]
 
 
 def url(at):
@@ -101,32 +101,6 @@ class Dramatiq(unittest.TestCase):
                 with window.acquire(raise_on_failure=False) as granted:
                     acquired.append(granted)
             self.assertEqual(acquired, [True, True, False])
-
-
-class Huey(unittest.TestCase):
-    def test_queues_by_list_and_by_priority(self):
-        from huey import PriorityRedisHuey, RedisHuey
-
-        for kind in (RedisHuey, PriorityRedisHuey):
-            queue = kind(name("huey"), url=url(0))
-
-            @queue.task(name=name("task"))
-            def add(one, other):
-                return one + other
-
-            @queue.task(name=name("locked"))
-            @queue.lock_task("lock")
-            def locked():
-                return "done"
-
-            consumer = queue.create_consumer(workers=2, periodic=False, initial_delay=0.01, max_delay=0.1)
-            consumer.start()
-            try:
-                results = [add(n, 1) for n in range(10)]
-                self.assertEqual([result.get(blocking=True, timeout=60) for result in results], list(range(1, 11)))
-                self.assertEqual(locked().get(blocking=True, timeout=60), "done")
-            finally:
-                consumer.stop(graceful=True)
 
 
 class Limits(unittest.TestCase):

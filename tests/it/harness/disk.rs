@@ -254,9 +254,9 @@ pub fn says(client: &mut Client, line: &str) -> String {
     client.line(line).unwrap_or_else(|error| panic!("{line:.200}: {error}")).to_string()
 }
 
-/// A field of INFO persistence.
+/// A field of INFO.
 pub fn figure(client: &mut Client, name: &str) -> String {
-    let info = super::text(&client.line("INFO persistence").expect("a reply"));
+    let info = super::text(&client.line("INFO").expect("a reply"));
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().into()
 }
 

@@ -4,7 +4,7 @@ use shoal_testkit::Server;
 use shoal_testkit::server::free_port;
 
 use super::failover::await_replica_read;
-use super::pubsub::{assert_messages_pass, await_news, next_message};
+use super::pubsub::{assert_messages_pass, await_gap, next_message};
 use super::{COMMANDS, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
 use crate::harness::disk::says;
 use crate::harness::{eventually, text};
@@ -37,8 +37,9 @@ fn clients_see_no_redirection_and_no_failover() {
     assert_has(&says(&mut client, "RENAME a b"), "needs all keys in one slot");
     assert_eq!(says(&mut client, "INFO upstream").matches("address=localhost:").count(), 3);
     assert_messages_pass(&node, &nodes[..2]);
-    let mut subscriber = node.connect();
-    pipeline(&mut subscriber, "SUBSCRIBE news;SSUBSCRIBE {b}");
+    let (mut subscriber, mut of_shard) = (node.connect(), node.connect());
+    says(&mut subscriber, "SUBSCRIBE news");
+    says(&mut of_shard, "SSUBSCRIBE {b}");
 
     // The slot of {b} moves from the first primary to the second, one key before the other.
     let (giver, taker) = (tell(&nodes[0], "CLUSTER MYID"), tell(&nodes[1], "CLUSTER MYID"));
@@ -62,8 +63,9 @@ fn clients_see_no_redirection_and_no_failover() {
         count = even;
     }
 
-    eventually("the subscription has moved, too", || says(&mut client, "SPUBLISH {b} moved") == ":1");
-    assert_eq!(next_message(&mut subscriber), "moved");
+    assert!(of_shard.closes(), "a shard channel has a gap when it moves");
+    assert_eq!(says(&mut client, "PUBLISH news stayed"), ":1");
+    assert_eq!(next_message(&mut subscriber), "stayed");
 
     // The slot of {f} is the first primary's.
     says(&mut client, "SET {f} 1");
@@ -75,7 +77,36 @@ fn clients_see_no_redirection_and_no_failover() {
     tell(&nodes[1], "CLUSTER FAILOVER TAKEOVER");
     let reply = client.recv_within(std::time::Duration::from_secs(70)).unwrap();
     assert_eq!((reply.as_ref().map(text), says(&mut client, "INCR {f}")), (Some("1".into()), ":2".into()));
-    await_news(&mut subscriber, &nodes[1]);
+    await_gap(&mut subscriber, &node, &nodes[1]);
+}
+
+/// Subscriptions followed the owner of slot 0, and lost the messages of each move.
+#[test]
+fn a_resharding_loses_no_message() {
+    let Some(nodes) = redis_cluster("redis-server", &[]) else { return };
+    let node = proxy(&upstream("redis-cluster", &nodes[..1]), &["--workers", "2"]);
+    let (mut subscriber, mut sent) = (node.connect(), 0);
+    says(&mut subscriber, "SUBSCRIBE news");
+    let listener =
+        || nodes.iter().map(|node| tell(node, "CLIENT LIST TYPE pubsub").split(' ').next().map(String::from));
+    let before = Vec::from_iter(listener());
+    // This key lies in slot 0.
+    let key = "k596";
+    for (giver, taker) in [(0, 1), (1, 0), (0, 1)].map(|(giver, taker)| (&nodes[giver], &nodes[taker])) {
+        let id = tell(taker, "CLUSTER MYID");
+        tell(taker, &format!("CLUSTER SETSLOT 0 IMPORTING {}", tell(giver, "CLUSTER MYID")));
+        tell(taker, &format!("CLUSTER SETSLOT 0 NODE {id}"));
+        eventually("the slot has moved", || {
+            says(&mut giver.connect(), &format!("GET {key}")).contains("MOVED 0 ")
+        });
+        // Each worker learns of the move from a redirection.
+        for _ in 0..20 {
+            let replies = pipeline(&mut node.connect(), &format!("GET {key};PUBLISH news {sent}"));
+            assert_eq!((replies[1].int(), next_message(&mut subscriber)), (Some(1), sent.to_string()));
+            sent += 1;
+        }
+    }
+    assert_eq!(Vec::from_iter(listener()), before);
 }
 
 /// No request went to the former primary, so nothing showed that it answered again.
@@ -94,4 +125,21 @@ fn a_node_that_is_back_as_a_replica_stops_failing() {
     assert_has(&says(&mut client, "INFO upstream"), "failing");
     let _back = former.start_again().unwrap();
     eventually("all are well", || says(&mut client, "INFO upstream").matches("state=ok").count() == 3);
+}
+
+/// The proxy took over the map of the removed node, which had no slots and no other nodes, and never asked another.
+#[test]
+fn a_seed_that_has_left_the_cluster_is_not_believed() {
+    let Some(nodes) = redis_cluster("redis-server", &[]) else { return };
+    let node = proxy(&upstream("redis-cluster", &nodes[2..]), &["--workers", "1"]);
+    let mut client = node.connect();
+    assert_eq!(pipeline(&mut client, "SET k v;PUBLISH news m")[1].int(), Some(0));
+    let id = tell(&nodes[2], "CLUSTER MYID");
+    tell(&nodes[2], "CLUSTER RESET");
+    nodes[..2].iter().for_each(|node| drop(tell(node, &format!("CLUSTER FORGET {id}"))));
+    tell(&nodes[2], "CONFIG RESETSTAT");
+    eventually("it is asked", || tell(&nodes[2], "INFO commandstats").contains("cluster|nodes"));
+    // Each of these first waits for a new map.
+    (0..6).for_each(|_| assert_eq!(says(&mut client, "DBSIZE"), ":1"));
+    assert_eq!(says(&mut client, "GET k"), "\"v\"");
 }

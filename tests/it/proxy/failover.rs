@@ -10,10 +10,10 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
-use super::pubsub::await_news;
+use super::pubsub::await_gap;
 use super::{COMMANDS, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::cluster::signal;
-use crate::harness::disk::says;
+use crate::harness::disk::{figure, says};
 use crate::harness::{eventually, eventually_within, text};
 
 /// A primary and its replica, each also on the socket `s`.
@@ -88,11 +88,7 @@ fn the_primary_that_the_sentinels_name_is_followed() {
         eventually_within(limit, "it fails over", || {
             says(&mut sentinels[0].connect(), "SENTINEL FAILOVER main") == "+OK"
         });
-        eventually_within(limit, "it is followed", || {
-            // The Sentinel closes the connections of the server that it promotes.
-            all[1].connect().line("PUBSUB CHANNELS").is_ok_and(|reply| reply.to_string().contains("news"))
-        });
-        await_news(&mut subscriber, &all[1]);
+        await_gap(&mut subscriber, &node, &all[1]);
     });
     assert!(blocked.recv().unwrap().is_error());
     assert_eq!([&mut client, &mut all[1].connect()].map(|client| says(client, "INCR after")), [":1", ":2"]);
@@ -147,14 +143,17 @@ fn after_readonly_the_address_leads_to_the_new_primary() {
         assert_eq!(says(&mut node.connect(), "INCR n"), ":2");
     });
     assert_eq!(pipeline(&mut client, watched)[3].to_string(), "[:3]");
-    await_news(&mut subscriber, &all[1]);
+    await_gap(&mut subscriber, &node, &all[1]);
 }
 
 #[test]
 fn a_server_that_hangs_gets_no_further_request_and_is_checked_in_the_background() {
     let Some(all) = servers("memcached", 1, &[]) else { return };
     let node = proxy(&upstream("memcached", &all), &["--upstream-timeout", "200", "--workers", "2"]);
-    let connects = || says(&mut node.connect(), "INFO upstream").rsplit("connects=").next().map(String::from);
+    let connects = || {
+        let server = figure(&mut node.connect(), "upstream_server0");
+        server.split(',').find(|field| field.starts_with("connects=")).map(String::from)
+    };
     signal(&all[0], "STOP");
     eventually("it hangs", || says(&mut node.connect(), "GET k").contains("no answer"));
     for _ in 0..3 {
@@ -183,7 +182,7 @@ fn a_failing_server_is_ejected_until_it_answers_but_not_in_warm_mode() {
     let replies = pipeline(&mut client, "DBSIZE;SCAN 0;SCRIPT LOAD return;FLUSHDB");
     assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.is_error())), [false, false, false, true]);
     std::fs::rename(&away, &socket).unwrap();
-    eventually("it is back", || says(&mut client, &format!("GET {key}")) == "\"here\"");
+    eventually("it is back without the old value", || says(&mut client, &format!("GET {key}")) == "nil");
 }
 
 #[test]

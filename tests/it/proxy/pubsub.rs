@@ -14,10 +14,18 @@ pub(super) fn next_message(subscriber: &mut Client) -> String {
 }
 
 /// Waits until the `subscriber` of `news` listens at a `server`.
-pub(super) fn await_news(subscriber: &mut Client, server: &Server) {
+fn await_news(subscriber: &mut Client, server: &Server) {
     eventually("it subscribes", || says(&mut server.connect(), "PUBSUB NUMSUB news").ends_with(":1]"));
     says(&mut server.connect(), "PUBLISH news again");
     assert_eq!(next_message(subscriber), "again");
+}
+
+/// Checks that the `subscriber` of `news` is disconnected for a gap, and that one who subscribes again at the `node` listens at a `server`.
+pub(super) fn await_gap(subscriber: &mut Client, node: &Server, server: &Server) {
+    assert!(subscriber.recv_within(std::time::Duration::from_secs(70)).is_err(), "it is not disconnected");
+    *subscriber = node.connect();
+    assert_has(&says(subscriber, "SUBSCRIBE news"), ":1]");
+    await_news(subscriber, server);
 }
 
 /// Checks that each message arrives once, wherever it is published.
@@ -60,17 +68,17 @@ fn messages_of_any_server_reach_subscribers() {
 }
 
 #[test]
-fn subscriptions_follow_the_settings_and_outlast_their_connections() {
+fn subscriptions_follow_the_settings_and_end_after_a_gap() {
     let Some(all) = servers("redis-server", 2, &[]) else { return };
     let node = proxy("", &[]);
     let (mut subscriber, mut client) = (node.connect(), node.connect());
     says(&mut subscriber, "SUBSCRIBE news");
-    for server in all.chunks(1) {
-        says(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis", server)));
-        await_news(&mut subscriber, &server[0]);
-    }
+    says(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis", &all[..1])));
+    await_news(&mut subscriber, &all[0]);
+    says(&mut client, &format!("CONFIG SET upstream '{}'", upstream("redis", &all[1..])));
+    await_gap(&mut subscriber, &node, &all[1]);
     assert_eq!(says(&mut all[1].connect(), "CLIENT KILL TYPE pubsub"), ":1");
-    await_news(&mut subscriber, &all[1]);
+    await_gap(&mut subscriber, &node, &all[1]);
     pipeline(&mut client, "CONFIG SET upstream '';PUBLISH news here");
     assert_eq!(next_message(&mut subscriber), "here");
     eventually("it leaves", || {
@@ -146,7 +154,6 @@ fn members_that_share_their_messages_are_heard_once() {
         assert_eq!(says(&mut server.connect(), &format!("PUBLISH news {n}")), ":1");
         assert_eq!(next_message(&mut subscriber), n.to_string());
     }
-    // A spare link takes over.
     let listens = |server: &&Server| {
         says(&mut server.connect(), "CLIENT LIST TYPE pubsub")
             .contains(&format!("laddr={} ", server.resp_addr()))
@@ -156,8 +163,7 @@ fn members_that_share_their_messages_are_heard_once() {
     let first = cluster.nodes.iter().find(listens).unwrap();
     assert_eq!(says(&mut node.connect(), &line), "+OK");
     eventually("it leaves", || !listens(&first));
-    eventually("it listens again", || says(&mut node.connect(), "PUBLISH news again") == ":1");
-    assert_eq!(next_message(&mut subscriber), "again");
+    await_gap(&mut subscriber, &node, first);
 }
 
 #[test]

@@ -13,6 +13,9 @@ use crate::harness::{self, text};
 
 /// What the other servers have only as a Sentinel or with modules, which are not installed with them.
 const NOT_INSTALLED: &[&str] = &["sentinel|*", "json.*", "bf.*", "ft.*", "bf-*"];
+/// The commands and options that Redis has since 8.10, which is newer than the one installed.
+const NEWER: &[&str] = &["lmovem", "blmovem", "sunioncard", "sdiffcard", "himport", "himport|*"];
+const NEWER_OPTIONS: &[&str] = &["MAXCOUNT", "MAXSIZE"];
 
 /// The keywords of each command and subcommand.
 type Keywords = BTreeMap<String, BTreeSet<String>>;
@@ -28,7 +31,8 @@ fn the_pages_name_the_commands_and_options_that_differ() {
     for (name, words) in &ours {
         let theirs: Vec<_> = [&redis, &valkey].iter().filter_map(|server| server.get(name)).collect();
         let is_own = |word: &&String| !theirs.is_empty() && theirs.iter().all(|known| !known.contains(*word));
-        added.extend(words.iter().filter(is_own).map(|word| format!("{} ... {word}", typed(name))));
+        let words = words.iter().filter(|word| !NEWER_OPTIONS.contains(&word.as_str()));
+        added.extend(words.filter(is_own).map(|word| format!("{} ... {word}", typed(name))));
     }
     assert_eq!(first_column(COMMANDS, "Added options"), added);
 
@@ -64,7 +68,7 @@ fn check_own<'n>(
     let tables: Vec<_> = text.lines().filter_map(marker).map(|(_, patterns)| patterns).collect();
     for name in names {
         let is_in = |patterns: &[&str]| patterns.iter().any(|pattern| matches(pattern, name));
-        let is_own = !is_in(NOT_INSTALLED) && !others_have(name);
+        let is_own = !is_in(NOT_INSTALLED) && !is_in(NEWER) && !others_have(name);
         let listed = tables.iter().filter(|patterns| is_in(patterns)).count();
         assert_eq!(listed, usize::from(is_own), "how many `generated` comments of {page} must name {name}");
     }

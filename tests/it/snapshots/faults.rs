@@ -25,7 +25,11 @@ fn a_node_that_cannot_load_its_file_says_why_and_leaves_it_alone() {
         (&good[..100_000].to_vec(), &[][..], "at offset 100000: unexpected end of file"),
         (&Vec::new(), &[], "at offset 0: unexpected end of file"),
         (&flipped, &[], "wrong checksum"),
-        (&[b"REDIS0099", &good[9..]].concat(), &[], "RDB version 99 is too new"),
+        (
+            &b"REDIS0099\x00\x01k\x01v\xf0\xff".to_vec(),
+            &[],
+            "RDB version 99, and it has the unknown opcode 240",
+        ),
         (&twice, &[], "at offset 14: key \"k\" is there twice"),
         (&b"REDIS0004\xf5\x02no\xff".to_vec(), &[], "a function library: ERR Missing library metadata"),
         (&good, &["--databases", "2"], "is in database 3, but `databases` is only 2"),

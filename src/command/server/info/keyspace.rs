@@ -2,18 +2,35 @@
 
 use crate::engine::place::aware;
 use crate::engine::place::redirect::redirects;
+use crate::engine::place::upstream::description;
 use crate::engine::table::command::Cx;
 use crate::state::cluster::key_counts::DbCount;
 use crate::state::keyspace::partition::PARTITIONS;
+use crate::state::upstream::description::Subject;
 use std::io::Write;
+use std::sync::Arc;
 
 /// Appends a line for each database that has keys.
 pub(super) fn keyspace(cx: &mut Cx, text: &mut Vec<u8>) {
-    for (db, figures) in databases(cx).into_iter().enumerate() {
+    let (servers, upstreams) = (description(cx.state, cx.client, Subject::Info), &cx.state.upstreams);
+    let selected = upstreams.of(cx.client.db);
+    for (db, mut figures) in databases(cx).into_iter().enumerate() {
+        if let Some((servers, selected)) = servers.as_ref().zip(selected.as_ref())
+            && upstreams.of(db).is_some_and(|own| Arc::ptr_eq(&own, selected))
+        {
+            let (keys, volatile, left_ms) = servers.keys(selected.settings.db.unwrap_or(db));
+            figures = DbFigures {
+                keys: keys as usize,
+                volatile: volatile as usize,
+                fielded: 0,
+                samples: 1,
+                left_ms,
+            };
+        }
         if figures.keys > 0 {
             let _ = write!(
                 text,
-                "db{db}:keys={},expires={},avg_ttl={},keys_with_volatile_items={}\r\n",
+                "db{db}:keys={},expires={},avg_ttl={},subexpiry={3},keys_with_volatile_items={3}\r\n",
                 figures.keys,
                 figures.volatile,
                 figures.left_ms.checked_div(figures.samples).unwrap_or(0),

@@ -141,6 +141,7 @@ pub(super) const CHANGES: &[&str] = &[
     "LSET {t}l N changed",
     "LREM {t}l 0 changed",
     "LMOVE {t}l {t}m LEFT RIGHT",
+    "LMOVEM {t}l {t}m RIGHT RIGHT COUNT 3 BULK",
     "RPUSH {t}short N",
     "LMPOP 2 {t}l {t}short LEFT",
     "XADD {t}x * f N",

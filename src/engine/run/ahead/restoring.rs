@@ -39,8 +39,10 @@ pub(crate) struct Restored {
 
 /// The checks that RESTORE skips.
 pub(crate) fn leniency(state: &State) -> Leniency {
+    // The dumps of an import, or of a Redis's log, are refused only for their types.
+    let is_foreign = state.import.is_following() || state.snapshots.is_loading();
     Leniency {
-        any_version: state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
+        any_version: is_foreign || state.config.choice(id::RDB_VERSION_CHECK) == "relaxed",
         any_checksum: state.skip_checksums.load(Ordering::Relaxed),
     }
 }

@@ -106,7 +106,7 @@ impl Promised {
         }
     }
 
-    /// Whether nothing of `entry` is left for a further request.
+    /// Whether too little of `entry` is left for a further request.
     pub(crate) fn exhausts(&self, entry: Option<&Entry>, command: &Command, args: Args) -> bool {
         self.share(command, args).is_some_and(|share| match entry.map(Entry::value) {
             Some(ValueRef::Object(Object::Stream(stream))) => {
@@ -119,7 +119,9 @@ impl Promised {
                     share.count == usize::MAX || unread.nth(share.count).is_none()
                 })
             }
-            Some(ValueRef::Object(object)) => object.len() <= share.count,
+            Some(ValueRef::Object(object)) => {
+                object.len().saturating_sub(share.count) < (command.inspect.least_elements)(args)
+            }
             // A key has one lock.
             _ => share.kind == Group::String,
         })

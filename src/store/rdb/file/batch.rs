@@ -30,6 +30,8 @@ pub(super) struct Frame {
     pub(super) access: Access,
     /// Shoal's own field; empty if there is none.
     pub(super) field: Box<[u8]>,
+    /// What stands for its bytes in the batch, if those refer to a template of the file.
+    pub(super) spelled_out: Option<Box<[u8]>>,
 }
 
 /// A key that is yet to be decoded.
@@ -80,7 +82,7 @@ impl Batch {
         room: fn() -> Room,
     ) -> impl Iterator<Item = Result<Key, FileError>> {
         self.frames.iter().filter_map(move |frame| {
-            let (bytes, offset) = (&self.bytes[frame.at..frame.end], self.start + frame.at as u64);
+            let (bytes, offset) = (self.bytes_of(frame), self.start + frame.at as u64);
             let room = room();
             let key = frame.decode(self.version, offset, Reader::within(bytes, &room), limits);
             if room.is_exceeded() { Some(Err(no_memory(offset, bytes))) } else { key.transpose() }
@@ -89,9 +91,12 @@ impl Batch {
 
     /// The keys as they are encoded, each with its database.
     pub(crate) fn undecoded(&self) -> impl Iterator<Item = (usize, Encoded<'_>)> {
-        self.frames
-            .iter()
-            .map(|frame| (frame.db, frame.encoded(self.version, &self.bytes[frame.at..frame.end])))
+        self.frames.iter().map(|frame| (frame.db, frame.encoded(self.version, self.bytes_of(frame))))
+    }
+
+    /// The type, name and value of a key.
+    fn bytes_of<'a>(&'a self, frame: &'a Frame) -> &'a [u8] {
+        frame.spelled_out.as_deref().unwrap_or(&self.bytes[frame.at..frame.end])
     }
 }
 

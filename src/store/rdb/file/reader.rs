@@ -5,7 +5,8 @@ use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
 use crate::memory::{self, For};
-use crate::store::rdb::{Leniency, Reader, kind, modules};
+use crate::store::rdb::templates::Templates;
+use crate::store::rdb::{Reader, kind, modules};
 use crate::store::types::Limits;
 use crate::store::value::TYPE_NAMES;
 use std::cell::RefCell;
@@ -38,8 +39,13 @@ pub(crate) enum Item {
 pub(crate) struct FileReader<R> {
     input: Input<R>,
     version: Version,
-    leniency: Leniency,
+    /// The server and the version that the header names, if that is later than Shoal knows.
+    later: Option<String>,
+    verifies: bool,
     skips_unknown: bool,
+    templates: Templates,
+    /// The bytes of the keys that have been [spelled out](Frame::spelled_out) for the next batch.
+    spelled_bytes: usize,
     /// The keys among the bytes that have been taken, and what is known of the next one.
     frames: Vec<Frame>,
     next: Frame,
@@ -56,19 +62,17 @@ pub(crate) struct FileReader<R> {
 impl<R: BufRead> FileReader<R> {
     /// Reads the header.
     pub(crate) fn open(stream: R) -> Result<FileReader<R>, FileError> {
-        FileReader::open_leniently(stream, Leniency::default())
-    }
-
-    /// Reads the header. A version that is too new may be taken for the newest, and the checksum may be ignored.
-    pub(crate) fn open_leniently(stream: R, leniency: Leniency) -> Result<FileReader<R>, FileError> {
         let mut input = Input::new(stream);
-        let version =
-            version_of(&input.array()?, leniency).map_err(|cause| FileError { offset: 0, cause })?;
+        let (version, later) =
+            version_of(&input.array()?).ok_or(FileError { offset: 0, cause: Cause::NotRdb })?;
         Ok(FileReader {
             input,
             version,
-            leniency,
+            later,
+            verifies: true,
             skips_unknown: false,
+            templates: Templates::default(),
+            spelled_bytes: 0,
             frames: Vec::new(),
             next: Frame::default(),
             waiting: None,
@@ -77,6 +81,11 @@ impl<R: BufRead> FileReader<R> {
             long: None,
             is_done: false,
         })
+    }
+
+    /// Says whether it `verifies` the checksum.
+    pub(crate) fn verifying(self, verifies: bool) -> FileReader<R> {
+        FileReader { verifies, ..self }
     }
 
     /// Says whether it `skips` the values that Shoal cannot hold. They are errors otherwise.
@@ -118,7 +127,9 @@ impl<R: BufRead> FileReader<R> {
                 continue;
             }
             let is_at_end = self.input.peek()? == opcode::END;
-            if !self.frames.is_empty() && (is_at_end || self.input.taken.len() >= BATCH_BYTES) {
+            if !self.frames.is_empty()
+                && (is_at_end || self.input.taken.len() + self.spelled_bytes >= BATCH_BYTES)
+            {
                 break;
             }
             if self.frames.is_empty() && self.input.taken.len() >= BATCH_BYTES {
@@ -129,6 +140,7 @@ impl<R: BufRead> FileReader<R> {
         if self.frames.is_empty() {
             return Ok(self.waiting.take());
         }
+        self.spelled_bytes = 0;
         let (start, frames) = (self.input.start, std::mem::take(&mut self.frames));
         let bytes = self.input.hand_over(self.input.taken.len().min(BATCH_BYTES) * 9 / 8);
         Ok(Some(Item::Keys(Batch { version: self.version, start, bytes, frames })))
@@ -198,15 +210,77 @@ impl<R: BufRead> FileReader<R> {
             opcode::VENDOR => {
                 return Err(input.error(Cause::Unsupported("a module has attached data to a key".into())));
             }
+            opcode::TEMPLATE if self.version.is_redis_from(Version::REDIS_NEWEST) => {
+                let (id, at) = (input.length()?, input.taken.len());
+                input.repeated(Input::string)?;
+                if !self.templates.add(id, &input.taken[at..]) {
+                    return Err(input.corrupt("two templates of hashes have the same id"));
+                }
+            }
+            code @ opcode::LOWEST.. => {
+                let cause = self.not_known(format!("it has the unknown opcode {code}"));
+                return Err(FileError { offset: self.offset() - 1, cause });
+            }
+            kind @ (kind::TEMPLATE_PACK_BY_ID | kind::TEMPLATE_BY_ID)
+                if self.version.is_redis_from(Version::REDIS_NEWEST) =>
+            {
+                self.template_hash(kind)?;
+            }
             kind => return self.key(kind),
         }
         Ok(None)
     }
 
+    /// The cause for `what` Shoal does not know. That is a fault of the file, unless it has a later version.
+    fn not_known(&self, what: String) -> Cause {
+        match &self.later {
+            Some(version) => Cause::Unsupported(format!("the file is of {version}, and {what}")),
+            None => Cause::Corrupt(what),
+        }
+    }
+
+    /// Where the key begins whose type has just been taken, and what the items before it have said.
+    fn begin_key(&mut self) -> (usize, Frame) {
+        let next = Frame { db: self.next.db, ..Frame::default() };
+        (self.input.taken.len() - 1, std::mem::replace(&mut self.next, next))
+    }
+
+    /// Reads a hash that names its template. It is never decoded from the stream, as the id may lie within a compressed string.
+    fn template_hash(&mut self, kind: u8) -> Result<(), FileError> {
+        let ((at, frame), input) = (self.begin_key(), &mut self.input);
+        input.string()?;
+        if self.limits.is_none() {
+            input.max_taken = input.taken.len().saturating_add(self.max_batched_bytes / 2);
+        }
+        let strings =
+            if kind == kind::TEMPLATE_BY_ID { self.templates.len_of(input.length()?) } else { Some(1) };
+        let taken = (0..strings.unwrap_or(0)).try_for_each(|_| input.string());
+        input.max_taken = usize::MAX;
+        let (offset, bytes) = (input.start + at as u64, &input.taken[at..]);
+        if let Err(FileError { cause: Cause::TooLong, .. }) = taken {
+            return Err(no_memory(offset, bytes));
+        }
+        taken?;
+        let Some(spelled_out) = self.templates.spell_out(bytes) else {
+            let key = quoted(&Reader::new(&bytes[1..]).string().unwrap_or_default());
+            return Err(FileError {
+                offset,
+                cause: Cause::Corrupt(format!("the hash {key} has no valid template")),
+            });
+        };
+        self.spelled_bytes += spelled_out.len();
+        self.frames.push(Frame {
+            at,
+            end: input.taken.len(),
+            spelled_out: Some(spelled_out.into()),
+            ..frame
+        });
+        Ok(())
+    }
+
     fn key(&mut self, kind: u8) -> Result<Option<Item>, FileError> {
-        let (input, db) = (&mut self.input, self.next.db);
-        let (at, frame) =
-            (input.taken.len() - 1, std::mem::replace(&mut self.next, Frame { db, ..Frame::default() }));
+        let ((at, frame), input) = (self.begin_key(), &mut self.input);
+        let db = frame.db;
         input.string()?;
         let module = matches!(kind, kind::MODULE | kind::MODULE_EARLY).then(|| input.length()).transpose()?;
         input.max_taken = input.taken.len().saturating_add(self.max_batched_bytes);
@@ -229,19 +303,19 @@ impl<R: BufRead> FileReader<R> {
         let failed = |cause| Err(FileError { offset, cause });
         let name = match (kind, module.map(unknown::module_name)) {
             (kind::MODULE, Some(name)) => name,
-            (kind::ARRAY, _) if self.version == Version::REDIS_NEWEST => unknown::ARRAY.into(),
+            (kind::ARRAY, _) if self.version.is_redis_from(Version::REDIS_ARRAYS) => unknown::ARRAY.into(),
             // Only the module knows where such a value ends.
             (_, Some(name)) => {
                 let early = Unknown { db, key, kind: name };
                 return failed(Cause::Unsupported(early.to_string()));
             }
-            _ => return failed(Cause::Corrupt(format!("key {} has the unknown type {kind}", quoted(&key)))),
+            _ => return failed(self.not_known(format!("key {} has the unknown type {kind}", quoted(&key)))),
         };
         let unknown = Unknown { db, key, kind: name };
         if !self.skips_unknown {
             return failed(Cause::Unknown(unknown));
         }
-        if kind == kind::MODULE { input.module_data() } else { input.sparse_array() }?;
+        if kind == kind::MODULE { self.input.module_data() } else { self.input.sparse_array() }?;
         Ok(Some(Item::Skipped(unknown)))
     }
 
@@ -249,7 +323,7 @@ impl<R: BufRead> FileReader<R> {
         if self.version.0 >= Version::CHECKED.0 {
             let (actual, offset) = (self.input.checksum(), self.offset());
             let stated = u64::from_le_bytes(self.input.array()?);
-            if stated != 0 && stated != actual && !self.leniency.any_checksum {
+            if stated != 0 && stated != actual && self.verifies {
                 return Err(FileError { offset, cause: Cause::Checksum });
             }
         }
@@ -258,18 +332,19 @@ impl<R: BufRead> FileReader<R> {
     }
 }
 
-fn version_of(header: &[u8; 9], leniency: Leniency) -> Result<Version, Cause> {
+/// The version as which a file with this `header` is read, and the name of its own if that is later.
+fn version_of(header: &[u8; 9]) -> Option<(Version, Option<String>)> {
     let (server, digits, oldest, newest) =
         match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => ("Redis", digits, 1, Version::REDIS_NEWEST.0),
             (_, Some(digits)) => ("Valkey", digits, Version::VALKEY_FIELDS.0, Version::VALKEY_FIELDS.0),
-            _ => return Err(Cause::NotRdb),
+            _ => return None,
         };
     let digit =
         |number: u16, digit: &u8| digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0'));
-    match digits.iter().try_fold(0, digit) {
-        Some(version) if version > newest && !leniency.any_version => Err(Cause::TooNew(server, version)),
-        Some(version) if version >= oldest => Ok(Version(version.min(newest))),
-        _ => Err(Cause::NotRdb),
-    }
+    let version = digits.iter().try_fold(0, digit).filter(|version| *version >= oldest)?;
+    Some((
+        Version(version.min(newest)),
+        (version > newest).then(|| format!("{server}'s RDB version {version}")),
+    ))
 }

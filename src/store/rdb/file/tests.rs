@@ -8,6 +8,7 @@ use crate::store::types::Limits;
 use crate::store::types::hash::Hash;
 use crate::store::types::json::Json;
 use crate::store::types::list::{End, List};
+use crate::store::types::listpack::Listpack;
 use crate::store::types::set::Set;
 use crate::store::types::stream::{Group, Producers, Stream, StreamId};
 use crate::store::types::zset::{AddOptions, ZSet};
@@ -171,6 +172,44 @@ fn items_come_in_the_order_of_the_file() {
 }
 
 #[test]
+fn template_hashes_become_ordinary_ones_also_in_parcels() {
+    let values = Listpack::of([&b"7"[..], b"30", b"Ann"]);
+    let small = [b"\x1e\x01a", &[values.byte_len() as u8][..], values.as_bytes()].concat();
+    let templated =
+        [&b"\xf2\x07\x02\x03age\x04name"[..], &small, b"\x00\x01s\x01v\x20\x01b\x07\xc0\x28\x03Bob"].concat();
+    let plain =
+        b"\x04\x01a\x02\x03age\x0230\x04name\x03Ann\x00\x01s\x01v\x04\x01b\x02\x03age\x0240\x04name\x03Bob";
+    let expected = summary(&read_keys(&*file("REDIS0010", plain)).unwrap());
+    for header in ["REDIS0015", "REDIS0123"] {
+        let file = file(header, &templated);
+        check(&file);
+        assert_eq!(summary(&read_keys(&*file).unwrap()), expected);
+        let Ok(Some(Item::Keys(batch))) = FileReader::open(&*file).unwrap().next() else { panic!("no keys") };
+        let opened = batch.undecoded().map(|(db, encoded)| {
+            let mut parcel = Vec::new();
+            Parcel::Key(encoded).write(&mut parcel);
+            let opened = Parcel::open(&parcel, &Limits::default(), &rdb::Room::unlimited());
+            let Ok(Contents::Key(entry, access)) = opened else { panic!("no key") };
+            Key { db, entry, access, displaced: None, offset: 0 }
+        });
+        assert_eq!(summary(&Vec::from_iter(opened)), expected);
+    }
+}
+
+#[test]
+fn long_names_of_a_template_make_batches_short() {
+    let mut items = [&b"\xf2\x00\x01\x80"[..], &100_000u32.to_be_bytes(), &[b'n'; 100_000]].concat();
+    (0..100).for_each(|key| items.extend([kind::TEMPLATE_BY_ID, 1, key, 0, 1, b'v']));
+    let file = file("REDIS0015", &items);
+    let (mut reader, mut keys) = (FileReader::open(&*file).unwrap(), 0);
+    while let Some(Item::Keys(batch)) = reader.next().unwrap() {
+        assert!(batch.frames.len() <= 3);
+        keys += batch.frames.len();
+    }
+    assert_eq!(keys, 100);
+}
+
+#[test]
 fn errors_name_the_offset_and_the_cause() {
     for (header, items, expected) in [
         (
@@ -179,8 +218,42 @@ fn errors_name_the_offset_and_the_cause() {
             "at offset 9: the file is corrupt: the value of key \"h\"",
         ),
         ("SQLite fo", b"", "at offset 0: not an RDB file"),
-        ("REDIS0015", b"", "at offset 0: Redis's RDB version 15 is too new"),
-        ("VALKEY081", b"", "at offset 0: Valkey's RDB version 81 is too new"),
+        (
+            "REDIS0016",
+            b"\x21\x01k",
+            "at offset 9: unsupported data: the file is of Redis's RDB version 16, and key \"k\" has the unknown type 33",
+        ),
+        (
+            "REDIS0016",
+            b"\xf1\x00\x01k\x01v",
+            "at offset 9: unsupported data: the file is of Redis's RDB version 16, and it has the unknown opcode 241",
+        ),
+        (
+            "VALKEY081",
+            b"\x17\x01k\x01v",
+            "at offset 9: unsupported data: the file is of Valkey's RDB version 81, and key \"k\" has the unknown type 23",
+        ),
+        (
+            "REDIS0014",
+            b"\xf2\x00\x01\x01f",
+            "at offset 9: the file is corrupt: it has the unknown opcode 242",
+        ),
+        ("REDIS0015", b"\x1c\x01k", "at offset 9: unsupported data: key \"k\" is an array"),
+        (
+            "REDIS0015",
+            b"\x20\x01k\x05\x01v",
+            "at offset 9: the file is corrupt: the hash \"k\" has no valid template",
+        ),
+        (
+            "REDIS0015",
+            b"\xf2\x00\x01\x01f\xf2\x00\x01\x01g",
+            "at offset 19: the file is corrupt: two templates",
+        ),
+        (
+            "REDIS0015",
+            b"\xf2\x00\x02\x01f\x01f\x20\x01k\x00\x01v\x01w",
+            "at offset 16: the file is corrupt: the value of key \"k\"",
+        ),
         (
             "REDIS0009",
             b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x05",

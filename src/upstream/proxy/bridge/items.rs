@@ -180,7 +180,7 @@ pub(super) fn check(exchange: &Exchange, change: &Change) -> Result<(), Fault> {
 
 /// Sends one request that makes a `change`.
 pub(super) fn change(exchange: &mut Exchange, key: &[u8], change: &Change) {
-    let (to, mut request) = (&exchange.pool().place(key), Vec::new());
+    let (to, mut request) = (&exchange.place(key, Effect::Writes), Vec::new());
     let expect = if exchange.dialect() == Dialect::Text {
         for_memcached(&mut request, key, change)
     } else {

@@ -1,4 +1,5 @@
-//! A subscriber's connection to one server. When that breaks, a new one subscribes again; the messages in between are lost.
+//! A subscriber's connection to one server. When that breaks, a new one subscribes again. Only then is the client
+//! disconnected for the gap: while the server is away, its new subscriptions would be refused, and libraries do not try again.
 //!
 //! Invariant: of a subscriber's links to members of a pool that share their messages, one listens. The others are spare.
 
@@ -291,18 +292,21 @@ impl Link {
             {
                 return self.note_refusal((Kind::Shard, name.into()), "the channel has moved");
             }
-            _ => return self.take_answer(reply),
+            _ => return self.take_answer(reply, relay),
         };
         relay.upgrade().into_iter().for_each(|relay| relay.deliver(self, &topic, &words));
     }
 
-    fn take_answer(&self, reply: &Reply) {
+    fn take_answer(&self, reply: &Reply, relay: &Weak<Relay>) {
         let Some(sent) = self.sent.get().checked_sub(1) else { return };
         self.sent.set(sent);
-        if let (Some(Request::Subscribe(topic)), Reply::Error(text)) =
-            (self.requests.borrow_mut().pop_front(), reply)
-        {
-            self.note_refusal(topic, ClientError::Refused(text.clone()));
+        let request = self.requests.borrow_mut().pop_front();
+        match (request, reply, relay.upgrade()) {
+            (Some(Request::Subscribe(topic)), Reply::Error(text), _) => {
+                self.note_refusal(topic, ClientError::Refused(text.clone()));
+            }
+            (Some(Request::Subscribe(topic)), _, Some(relay)) => relay.note_subscribed(self, &topic),
+            _ => {}
         }
         self.answered.notify_waiters();
     }
