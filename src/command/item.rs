@@ -7,7 +7,7 @@ pub(crate) mod lock;
 pub(crate) mod peek;
 pub(crate) mod restore;
 
-use super::string::{Ttl, reply_text};
+use super::string::{Ttl, counter, reply_text};
 use super::tag::{self, SINCE};
 use crate::config::notify;
 use crate::engine::error::{self, CmdError};
@@ -37,6 +37,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             "key version value [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [TAGS tag-count tag [tag ...]]",
             "Changes the string value of a key if it has the given version, and returns the new version.",
         ),
+    command("item.incr", 3, Group::String, item_incr)
+        .fact(Fact::Counts)
+        .fact(Fact::UsesExtras)
+        .flags(flags([flag::WRITE, flag::DENYOOM, flag::FAST, flag::BY_RESULT]))
+        .keys(spec::ACCESS_UPDATE)
+        .doc(SINCE, "key increment", "Adds to the integer of a key that exists, and returns the sum."),
 ];
 
 /// What a request changes besides the value.
@@ -147,6 +153,18 @@ fn item_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     cx.out.int(version as i64);
     Ok(())
+}
+
+/// ITEM.INCR key increment
+///
+/// INCRBY would bring a counter that has just expired back without a lifetime.
+fn item_incr(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let increment = parse::int(&args[2])?;
+    if !cx.keys.exists(&args[1]) {
+        cx.out.null();
+        return Ok(());
+    }
+    counter::add(cx, &args[1], increment)
 }
 
 /// ITEM.SET key version value [EX seconds | ... | PERSIST] [TAGS tag-count tag ...]

@@ -72,7 +72,8 @@ fn decrby(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     add(cx, &args[1], parse::int(&args[2])?.checked_neg().ok_or(error::DECR_OVERFLOW)?)
 }
 
-fn add(cx: &mut Cx, key: &[u8], delta: i64) -> Result<(), CmdError> {
+/// Adds to the integer of `key`, which keeps its lifetime and tags, and replies with the sum.
+pub(crate) fn add(cx: &mut Cx, key: &[u8], delta: i64) -> Result<(), CmdError> {
     let sum = match cx.keys.entry_mut(key) {
         None => {
             cx.keys.put(key, Payload::Int(delta), Extras::default());

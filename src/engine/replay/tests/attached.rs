@@ -26,6 +26,7 @@ pub(super) const LINES: &[&str] = &[
     "COPY K K DB 1",
     "MOVE K 1",
     "ITEM.GET K",
+    "ITEM.INCR K 3",
     "ITEM.SET K V 4",
     "ITEM.SET K V 5 EX 1000 TAGS 1 T",
     "ITEM.LOCK K 500000",
