@@ -30,6 +30,9 @@ public sealed class ShoalCacheOptions
     /// <summary>The approximate memory of the near cache. 0 turns it off.</summary>
     public long NearCacheBytes { get; set; } = 64 << 20;
 
+    /// <summary>How long the near cache keeps a loader's result while no node serves. Zero keeps nothing.</summary>
+    public TimeSpan OutageExpiration { get; set; } = TimeSpan.FromSeconds(5);
+
     /// <summary>The hybrid cache logs a larger value, and does not store it.</summary>
     public long MaximumPayloadBytes { get; set; } = 1 << 20;
 
@@ -57,6 +60,7 @@ public sealed class ShoalCacheOptions
         ArgumentNullException.ThrowIfNull(KeyPrefix);
         ArgumentNullException.ThrowIfNull(Json);
         ArgumentOutOfRangeException.ThrowIfNegative(NearCacheBytes);
+        ArgumentOutOfRangeException.ThrowIfLessThan(OutageExpiration, TimeSpan.Zero);
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(MaximumPayloadBytes);
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(MaximumKeyLength);
         CheckTimeout(NodeTimeout);

@@ -12,4 +12,6 @@ public sealed class ShoalException : Exception
 
     /// <summary>False if the settings are at fault, so that trying again will not help.</summary>
     public bool IsTransient => Code is not ("TLS" or "WRONGPASS" or "NOAUTH" or "NOPERM" or "DENIED" or "MOVED" or "ERR");
+
+    internal bool IsOutage => Code is Unavailable or "CLUSTERDOWN" or "LOADING";
 }

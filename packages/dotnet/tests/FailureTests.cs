@@ -70,7 +70,7 @@ internal static class FailureTests
     public static async Task RunsTheLoaderWhileTheOnlyNodeIsSilent()
     {
         using var f = new Fixture(1);
-        var cache = f.Hybrid(0, options => options.NodeTimeout = Seconds(1));
+        var cache = f.Hybrid(0, options => (options.NodeTimeout, options.OutageExpiration) = (Seconds(1), TimeSpan.Zero));
         var sessions = f.Distributed(0, options => options.RequestTimeout = Seconds(0.2));
         await cache.SetAsync("k", "stored");
         await cache.Warm("k", "stored");
@@ -90,10 +90,33 @@ internal static class FailureTests
         await cache.Warm("k", "stored");
     }
 
+    public static async Task KeepsResultsBrieflyInAnOutage()
+    {
+        using var f = new Fixture(1);
+        var cache = f.Hybrid(0, options => (options.NodeTimeout, options.OutageExpiration) = (Seconds(1), Seconds(900)));
+        var brief = f.Hybrid(0, options => (options.NodeTimeout, options.OutageExpiration) = (Seconds(1), Seconds(0.1)));
+        await cache.SetAsync("k", "stored");
+        await cache.Warm("k", "stored");
+        using (f.Silence(0))
+        {
+            await Eventually(() => cache.NearCacheBytes == 0);
+            foreach (var key in new[] { "k", "removed", "tagged" })
+                Equal("one", await cache.Load(key, "one", tags: [key]));
+            await Fails<ShoalException>("silent", () => cache.RemoveAsync("removed").AsTask());
+            await Fails<ShoalException>("silent", () => cache.RemoveByTagAsync("tagged").AsTask());
+            That(await Task.WhenAll(cache.Load("k", "two"), cache.Load("removed", "two"), cache.Load("tagged", "two")) is ["one", "two", "two"]);
+            Equal("one", await cache.Load("far", "one", With(DisableLocalCacheWrite)));
+            Equal("two", await cache.Load("far", "two"));
+            Equal("one", await brief.Load("k", "one"));
+            await Eventually(async () => await brief.Load("k", "two") == "two");
+        }
+        await cache.Warm("k", "stored");
+    }
+
     public static async Task RunsTheLoaderWithoutAMajority()
     {
         using var f = new Fixture(3);
-        var cache = f.Hybrid();
+        var cache = f.Hybrid(0, options => options.OutageExpiration = Seconds(900));
         await cache.SetAsync("k", "stored");
         var loader = new SlowLoader();
         var load = loader.Load(cache, "slow");
@@ -104,6 +127,7 @@ internal static class FailureTests
         loader.End.SetResult("v");
         Equal("v", await load);
         Equal("loaded", await cache.Load("k", "loaded"));
+        Equal("loaded", await cache.Load("k", "again"));
     }
 
     public static async Task SurvivesARollingRestart()

@@ -1,7 +1,9 @@
 using System.Buffers;
+using System.Collections.Concurrent;
 using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
+using Microsoft.Extensions.Logging;
 
 namespace Shoal.Cache.Tests;
 
@@ -9,6 +11,43 @@ internal sealed record Order(int Id, List<string> Lines);
 
 [ImmutableObject(true)]
 internal sealed record Product(int Id, string Name);
+
+[ImmutableObject(true)]
+internal sealed class Price
+{
+    public int Cents { get; private set; }
+
+    public static Price Of(int cents) => new() { Cents = cents };
+}
+
+internal readonly struct Size(int width, string unit)
+{
+    public readonly int Area = width * width;
+
+    public int Width { get; } = width;
+
+    public string Unit { get; } = unit;
+}
+
+internal sealed class Basket
+{
+    public List<int> Items { get; } = [];
+
+    public Size Size { get; init; }
+}
+
+internal sealed class Sorted
+{
+    public IComparer<int> Comparer { get; } = Comparer<int>.Default;
+
+    public int Count { get; set; }
+}
+
+/// <summary>Nothing can set its field from JSON.</summary>
+internal readonly struct Opaque(int number)
+{
+    public int Number => number;
+}
 
 /// <summary>Values, options, flags and tags.</summary>
 internal static class HybridTests
@@ -51,6 +90,28 @@ internal static class HybridTests
             Equal(1, (await cache.Load<byte[]>("bytes", [1]))[0]++);
         }
         That(ReferenceEquals(await cache.Load("p", new Product(1, "")), await cache.Load("p", new Product(2, ""))));
+    }
+
+    public static async Task MembersWithoutAPublicSetterKeepTheirValues(Fixture f)
+    {
+        var price = Price.Of(42);
+        That(ReferenceEquals(price, await f.Hybrid(0).Load("price", price)));
+        Equal(42, (await f.Hybrid(1).Load("price", Price.Of(0))).Cents);
+        var basket = new Basket { Items = { 1, 2 }, Size = new(3, "cm") };
+        foreach (var (cache, loaded) in new[] { (f.Hybrid(0), basket), (f.Hybrid(1), new Basket()) })
+            That(await cache.Load("basket", loaded) is { Items: [1, 2], Size: { Width: 3, Area: 9, Unit: "cm" } });
+        Equal(7, (await f.Hybrid().Load("sorted", new Sorted { Count = 7 })).Count);
+    }
+
+    public static async Task ATypeThatJsonChangesIsNamed(Fixture f)
+    {
+        var warnings = new Warnings();
+        using var services = new ServiceCollection().AddSingleton<ILoggerFactory>(warnings).BuildServiceProvider();
+        using var cache = new ShoalHybridCache(new() { Nodes = f.Url(0), KeyPrefix = f.Prefix }, services);
+        await cache.SetAsync("price", Price.Of(1));
+        foreach (var number in new[] { 0, 42, 43 })
+            Equal(number, (await cache.Load($"k{number}", new Opaque(number))).Number);
+        That(warnings.Lines.Where(line => line.Contains("JSON")).ToArray() is [var only] && only.Contains(nameof(Opaque)));
     }
 
     public static async Task RegistersServicesAndUsesTheirSerializers(Fixture f)
@@ -211,6 +272,24 @@ internal static class HybridTests
             var error = await Throws<ArgumentException>("Address 2", () => f.Hybrid(0, options => options.Nodes += $",{bad}"));
             That(!error.Message.Contains("secret"));
         }
+    }
+
+    private sealed class Warnings : ILoggerFactory, ILogger
+    {
+        public ConcurrentQueue<string> Lines { get; } = [];
+
+        public void Log<TState>(LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter) =>
+            Lines.Enqueue(formatter(state, exception));
+
+        public bool IsEnabled(LogLevel logLevel) => logLevel >= LogLevel.Warning;
+
+        public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
+
+        public ILogger CreateLogger(string categoryName) => this;
+
+        public void AddProvider(ILoggerProvider provider) => throw new NotSupportedException();
+
+        public void Dispose() => Lines.Clear();
     }
 
     private sealed class Labelled(string label) : IHybridCacheSerializer<Version>, IHybridCacheSerializer<bool>, IHybridCacheSerializerFactory

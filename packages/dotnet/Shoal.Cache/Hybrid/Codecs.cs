@@ -7,6 +7,7 @@ using System.Text;
 using System.Text.Json;
 using Microsoft.Extensions.Caching.Hybrid;
 using Microsoft.Extensions.DependencyInjection;
+using Microsoft.Extensions.Logging;
 
 namespace Shoal.Cache.Hybrid;
 
@@ -14,8 +15,9 @@ namespace Shoal.Cache.Hybrid;
 internal sealed record Codec<T>(IHybridCacheSerializer<T> Serializer, bool IsImmutable);
 
 /// <summary>Chooses the codec of each type.</summary>
-internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions json)
+internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions json, ILogger logger)
 {
+    private readonly JsonSerializerOptions _filling = ReadOnlyMembers.FilledBy(json);
     private readonly ConcurrentDictionary<Type, object> _known = new();
 
     public Codec<T> Of<T>() => (Codec<T>)_known.GetOrAdd(typeof(T), _ => new Codec<T>(FindSerializer<T>(), IsImmutable<T>()));
@@ -32,7 +34,7 @@ internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions j
             if (factory.TryCreateSerializer<T>(out var made))
                 return made;
         }
-        return new Json<T>(json);
+        return new Json<T>(json, _filling, logger);
     }
 
     private static bool IsImmutable<T>()
@@ -51,13 +53,5 @@ internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions j
         public void Serialize(string value, IBufferWriter<byte> target) => Encoding.UTF8.GetBytes(value, target);
 
         public void Serialize(byte[] value, IBufferWriter<byte> target) => target.Write(value);
-    }
-
-    private sealed class Json<T>(JsonSerializerOptions options) : IHybridCacheSerializer<T>
-    {
-        public T Deserialize(ReadOnlySequence<byte> source) =>
-            JsonSerializer.Deserialize<T>(source.IsSingleSegment ? source.FirstSpan : source.ToArray(), options)!;
-
-        public void Serialize(T value, IBufferWriter<byte> target) => target.Write(JsonSerializer.SerializeToUtf8Bytes(value, options));
     }
 }

@@ -9,16 +9,23 @@ internal sealed class Item<T>
     private bool _isTaken;
 
     /// <summary>Deserializes at once, so that an unreadable value is never cached.</summary>
-    public Item(byte[] payload, Codec<T> codec)
+    public Item(byte[] payload, Codec<T> codec) : this(payload, codec, Payload.Decode(payload, codec))
+    {
+    }
+
+    private Item(byte[] payload, Codec<T> codec, T instance)
     {
         _codec = codec;
-        _instance = Payload.Decode(payload, codec);
+        _instance = instance;
         _payload = codec.IsImmutable ? null : payload;
         // An object's size is unknown. A string takes up to twice its UTF-8.
         Bytes = codec.IsImmutable ? 2L * payload.Length : payload.Length;
     }
 
     public long Bytes { get; }
+
+    /// <summary>The item of a value that this process has serialized. An immutable one stays the instance that it was given.</summary>
+    public static Item<T> Of(T value, byte[] payload, Codec<T> codec) => codec.IsImmutable ? new(payload, codec, value) : new(payload, codec);
 
     public T Read()
     {

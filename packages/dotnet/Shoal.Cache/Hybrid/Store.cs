@@ -28,6 +28,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
     {
         var startedAt = Stopwatch.GetTimestamp();
         LoadLock? held = null;
+        var isOutage = false;
         try
         {
             (var found, held) = await ReadOrLockAsync<T>(spec, token).ConfigureAwait(false);
@@ -37,11 +38,12 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         catch (ShoalException error) when (error.IsTransient)
         {
             WarnNotCached(error.Message);
+            isOutage = error.IsOutage;
         }
         if (spec.Has(DisableUnderlyingData))
             return new(null, startedAt);
         if (held is null)
-            return await ComputeLocallyAsync(spec, loader, token).ConfigureAwait(false);
+            return await ComputeLocallyAsync(spec, isOutage, loader, token).ConfigureAwait(false);
         await using (held.ConfigureAwait(false))
             return await ComputeAndStoreAsync(spec, held, loader, token).ConfigureAwait(false);
     }
@@ -173,16 +175,19 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
         return new(item, startedAt);
     }
 
-    private async Task<Loaded<T>> ComputeLocallyAsync<T>(EntrySpec spec, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
+    private async Task<Loaded<T>> ComputeLocallyAsync<T>(EntrySpec spec, bool isOutage, Func<CancellationToken, ValueTask<T>> loader, CancellationToken token)
     {
         token.ThrowIfCancellationRequested();
         using var ticket = near.Enter(spec.Key);
         var startedAt = Stopwatch.GetTimestamp();
         var (payload, item) = Encode(await loader(token).ConfigureAwait(false));
         var endedAt = Stopwatch.GetTimestamp();
-        // No other process can invalidate this value, so it is kept only if the caller has asked for a local one.
-        if (spec.Has(DisableDistributedCacheWrite) && spec.NearMs > 0 && Fits(payload))
-            ticket.FillLocal(item, spec.ServerTags, spec.NearMs);
+        // No other process can invalidate this value. Unless the caller has asked for a local one, it is kept only to spare the
+        // database the whole load of an outage.
+        var outageMs = isOutage ? Math.Min(spec.NearMs, (long)options.OutageExpiration.TotalMilliseconds) : 0;
+        var lifetimeMs = spec.Has(DisableDistributedCacheWrite) ? spec.NearMs : outageMs;
+        if (lifetimeMs > 0 && Fits(payload))
+            ticket.FillLocal(item, spec.ServerTags, lifetimeMs);
         return new(item, ticket.IsValidFor(spec.ServerTags) ? endedAt : startedAt);
     }
 
@@ -226,7 +231,7 @@ internal sealed class Store(ShoalCacheOptions options, Client client, NearCache 
     {
         var codec = codecs.Of<T>();
         var payload = Payload.Encode(value, codec);
-        return (payload, new(payload, codec));
+        return (payload, Item<T>.Of(value, payload, codec));
     }
 
     private Item<T>? TryDecode<T>(byte[] payload)

@@ -146,6 +146,9 @@ internal sealed class Client : IDisposable
 
     private void Adopt(Connection connection)
     {
+        // What was computed in the outage hears of no changes.
+        if (_outage is not null)
+            _tracker?.InvalidateAll();
         lock (_gate)
         {
             ObjectDisposedException.ThrowIf(_isDisposed, this);

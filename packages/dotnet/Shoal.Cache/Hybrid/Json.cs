@@ -1,0 +1,75 @@
+using System.Buffers;
+using System.Reflection;
+using System.Text.Json;
+using System.Text.Json.Serialization.Metadata;
+using Microsoft.Extensions.Caching.Hybrid;
+using Microsoft.Extensions.Logging;
+
+namespace Shoal.Cache.Hybrid;
+
+/// <summary>Serializes a type that has no serializer of its own, and warns if its values do not come back whole.</summary>
+internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions filling, ILogger logger) : IHybridCacheSerializer<T>
+{
+    // A check costs as much as the write, and a type that loses something usually does so at once.
+    private const int CheckedValues = 16;
+
+    private int _checked;
+
+    public T Deserialize(ReadOnlySequence<byte> source)
+    {
+        var text = source.IsSingleSegment ? source.FirstSpan : source.ToArray();
+        try
+        {
+            return JsonSerializer.Deserialize<T>(text, filling)!;
+        }
+        catch (Exception error) when (error is NotSupportedException or InvalidOperationException)
+        {
+            // A read-only member may have a type that cannot be created, such as an interface.
+            return JsonSerializer.Deserialize<T>(text, plain)!;
+        }
+    }
+
+    public void Serialize(T value, IBufferWriter<byte> target)
+    {
+        var text = JsonSerializer.SerializeToUtf8Bytes(value, plain);
+        if (_checked < CheckedValues && Interlocked.Increment(ref _checked) <= CheckedValues)
+            Check(text);
+        target.Write(text);
+    }
+
+    private void Check(byte[] text)
+    {
+        if (JsonSerializer.SerializeToUtf8Bytes(Deserialize(new(text)), plain).SequenceEqual(text))
+            return;
+        _checked = CheckedValues;
+        logger.ChangedByJson(typeof(T));
+    }
+}
+
+/// <summary>System.Text.Json writes members that have no public setter, but silently skips them when it reads.</summary>
+internal static class ReadOnlyMembers
+{
+    private const BindingFlags Hidden = BindingFlags.Instance | BindingFlags.NonPublic;
+
+    /// <summary>Like <paramref name="options"/>, but reads such members too.</summary>
+    public static JsonSerializerOptions FilledBy(JsonSerializerOptions options)
+    {
+        var resolver = options.TypeInfoResolver ?? new DefaultJsonTypeInfoResolver();
+        return new(options) { TypeInfoResolver = resolver.WithAddedModifier(AddSetters) };
+    }
+
+    private static void AddSetters(JsonTypeInfo type)
+    {
+        // A member that is ignored has no getter either.
+        foreach (var member in type.Properties.Where(member => member is { Get: not null, Set: null, AssociatedParameter: null }))
+            member.Set = SetterOf(member.AttributeProvider);
+    }
+
+    private static Action<object, object?>? SetterOf(ICustomAttributeProvider? member) => member switch
+    {
+        FieldInfo field => field.SetValue,
+        PropertyInfo { SetMethod: not null } property => property.SetValue,
+        PropertyInfo property when property.DeclaringType?.GetField($"<{property.Name}>k__BackingField", Hidden) is { } field => field.SetValue,
+        _ => null,
+    };
+}
