@@ -1,13 +1,16 @@
 """Reads, writes, tags, serializers and limits."""
 
 import asyncio
+import json
+import marshal
 import pickle
 import random
 from datetime import date, timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
-from support import eventually, never, start, warm
+from support import eventually, loading, never, start, warm
 
 import shoal_cache
 
@@ -47,6 +50,32 @@ def test_add_and_incr_are_atomic(cache, other, raw, pool):
     assert sorted(pool.map(lambda one: one.incr("n"), [cache, other] * 30)) == list(range(1, 61))
     assert raw.ttl("c:n") > 0
     assert cache.delete_tagged("t") == 1
+
+
+@pytest.mark.parametrize("serializer", [json, pickle])
+def test_incr_is_one_command(open_cache, serializer, monkeypatch):
+    cache = open_cache(serializer=serializer)
+    cache.set("n", -1)
+    request = Mock(wraps=cache._cluster.request)
+    monkeypatch.setattr(cache._cluster, "request", request)
+    assert [cache.incr("n"), cache.incr("n", 300)] == [0, 300]
+    with pytest.raises(KeyError):
+        cache.incr("missing")
+    assert [len(call.args) for call in request.call_args_list] == [1, 1, 1]
+    assert cache.get_many(["n", "missing"]) == {"n": 300}
+
+
+@pytest.mark.parametrize("serializer", [json, pickle, marshal])
+def test_incr_takes_any_number(open_cache, serializer, raw):
+    cache = open_cache(serializer=serializer)
+    for value, delta in [(2**63 - 1, 1), (2**63, -1), (1, 2**70), (0.5, 1), (1, 0.5), (True, 1), (49, 1)]:
+        cache.set("n", value)
+        assert type(cache.get("n")) is type(value)
+        assert cache.incr("n", delta) == cache.get("n") == value + delta
+    raw.set("c:n", serializer.dumps(7))
+    assert [cache.incr("n"), cache.incr("n")] == [8, 9]
+    with loading(cache, "slow", 1), pytest.raises(KeyError):
+        cache.incr("slow")
 
 
 def test_tags_span_caches_and_clear_does_not(server, raw):

@@ -1,10 +1,13 @@
 """The Django backend, as Django's own features use it."""
 
 import asyncio
+import os
 import uuid
+from urllib.parse import urlsplit
 
 import django
 import pytest
+import redis
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import caches
@@ -13,7 +16,7 @@ from django.http import HttpResponse
 from django.template import Context, Engine
 from django.test import RequestFactory, override_settings
 from django.views.decorators.cache import cache_page
-from support import never
+from support import eventually, loading, never
 
 import shoal_cache
 from shoal_cache.django import ShoalCache
@@ -98,6 +101,7 @@ def test_an_outage(shoal_server):
     shoal_server.close()
     with configured(shoal_server.url):
         assert caches["default"].get_or_set("k", lambda: 1) == 1
+        assert caches["default"].get_or_set("k", never) == 1
         with pytest.raises(shoal_cache.Unavailable):
             page()
     with configured(shoal_server.url, fail_silently=True):
@@ -105,6 +109,50 @@ def test_an_outage(shoal_server):
         assert caches["default"].set_many({"k": 1}) == ["k"]
         with pytest.raises(shoal_cache.Unavailable):
             caches["default"].delete("k")
+
+
+def test_a_server_that_takes_no_writes(shoal_server, tmp_path):
+    with shoal_cache.start(dir=tmp_path, save="3600 1") as unsaved, redis.from_url(unsaved.url) as raw:
+        (tmp_path / "dump.rdb").mkdir()
+        raw.bgsave()
+        eventually(lambda: raw.info()["rdb_last_bgsave_status"] == "err")
+        with shoal_cache.start(requirepass="") as source, redis.from_url(shoal_server.url) as follower:
+            follower.replicaof("127.0.0.1", urlsplit(source.url).port)
+            eventually(lambda: follower.info()["master_link_status"] == "up")
+            for url in (unsaved.url, shoal_server.url):
+                with configured(url), pytest.raises(shoal_cache.ReadOnly):
+                    page()
+                with configured(url, fail_silently=True):
+                    assert page() != page()
+                    assert caches["default"].get_or_set("k", lambda: 1) == 1
+        (tmp_path / "dump.rdb").rmdir()
+
+
+def test_a_request_does_not_get_the_exception_of_another(backend, pool):
+    with loading(backend.shoal, ":1:report", PermissionError()) as first:
+        misses = backend.shoal.near_stats().misses
+        others = [pool.submit(backend.get_or_set, "report", lambda: uuid.uuid4().hex) for _ in range(3)]
+        others.append(pool.submit(asyncio.run, backend.aget_or_set("report", lambda: uuid.uuid4().hex)))
+        eventually(lambda: backend.shoal.near_stats().misses >= misses + 4)
+    assert isinstance(first.exception(), PermissionError)
+    assert {other.result() for other in others} == {backend.get("report")}
+
+
+def test_get_or_set_may_be_nested(backend):
+    assert backend.get_or_set("a", lambda: backend.get_or_set("a", lambda: 1)) == backend.get("a") == 1
+    nested = backend.aget_or_set("b", lambda: backend.aget_or_set("b", lambda: 2))
+    assert asyncio.run(nested) == backend.get("b") == 2
+
+
+def test_a_directory_has_a_limit_and_evicts(tmp_path):
+    with configured(tmp_path / "default"):
+        caches["default"].set("k", 1)
+    with shoal_cache.shared(tmp_path / "default") as server, redis.from_url(server.url) as raw:
+        assert raw.info()["maxmemory"] == 256 << 20
+    with configured(tmp_path / "small", maxmemory="8mb"):
+        for number in range(100):
+            caches["default"].set(number, os.urandom(200_000), None)
+        assert 0 < len(caches["default"].get_many(range(100))) < 40
 
 
 def test_a_directory_gives_a_shared_server(tmp_path):

@@ -74,6 +74,7 @@ def test_the_loader_runs_without_a_majority():
         server.nodes[1].kill()
         server.nodes[2].kill()
         eventually(lambda: cache.get_or_compute("k", lambda: "loaded") == "loaded", 25)
+        assert cache.get_or_compute("k", never) == "loaded"
 
 
 def test_the_loader_runs_without_a_server(shoal_server):
@@ -86,10 +87,54 @@ def test_the_loader_runs_without_a_server(shoal_server):
         assert load.result() == 1
         eventually(lambda: cache.near_stats().keys == 0)
         assert cache.get_or_compute("k", lambda: 2) == 2
-        assert asyncio.run(cache.aget_or_compute("k", lambda: asyncio.sleep(0, 3))) == 3
+        assert asyncio.run(cache.aget_or_compute("other", lambda: asyncio.sleep(0, 3))) == 3
         for call in (cache.get, cache.delete, cache.delete_tagged):
             with pytest.raises(shoal_cache.Unavailable, match="refused"):
-                call("k")
+                call("missing")
+
+
+def test_results_are_kept_briefly_in_an_outage(shoal_server):
+    shoal_server.close()
+    with shoal_cache.connect(shoal_server.url) as client:
+        cache = client.cache("c", near="1mb", outage_ttl=900)
+        for loader in (lambda: [1], never):
+            for key in "abc":
+                assert cache.get_or_compute(key, loader, tags=iter([key, key])) == [1]
+        cache.get_or_compute("a", never).clear()
+        assert asyncio.run(cache.aget_or_compute("a", never)) == [1]
+        for remove, key in [(cache.delete, "a"), (cache.delete_tagged, "b")]:
+            with loading(cache, f"{key}{key}", 1, tags=[f"{key}{key}"]):
+                for name in (key, f"{key}{key}"):
+                    with pytest.raises(shoal_cache.Unavailable):
+                        remove(name)
+            assert [cache.get_or_compute(name, lambda: 2) for name in (key, f"{key}{key}")] == [2, 2]
+        assert cache.get_or_compute("c", never) == [1]
+        for brief, ttl in [(cache, 0.05), (client.cache("brief", near="1mb", outage_ttl=0.05), None)]:
+            brief.get_or_compute("k", lambda: 1, ttl=ttl)
+            eventually(lambda brief=brief: brief.get_or_compute("k", lambda: 2) == 2, 4)
+        for strict in (client.cache("strict", near="1mb", outage_ttl=0), client.cache("far")):
+            assert [strict.get_or_compute("k", lambda n=n: n) for n in (1, 2)] == [1, 2]
+
+
+def test_waiters_share_one_load_in_an_outage(shoal_server, pool):
+    shoal_server.close()
+    with shoal_cache.connect(shoal_server.url) as client:
+        cache = client.cache("c", near="1mb", outage_ttl=900)
+        with loading(cache, "k", 1):
+            misses = cache.near_stats().misses
+            waiters = [pool.submit(cache.get_or_compute, "k", never) for _ in range(8)]
+            eventually(lambda: cache.near_stats().misses >= misses + 8)
+        assert [waiter.result() for waiter in waiters] == [1] * 8
+
+
+def test_what_was_kept_goes_once_the_cluster_answers(shoal_server):
+    cache = shoal_server.cache("c", near="1mb", outage_ttl=900)
+    cache.set("k", "cached")
+    with silenced(shoal_server.pid):
+        assert cache.get_or_compute("k", lambda: "loaded") == "loaded"
+        assert cache.get_or_compute("k", never) == "loaded"
+    eventually(lambda: cache.get("other", "missing"))
+    assert cache.get("k") == "cached"
 
 
 def test_a_silent_server_is_not_waited_for_again_until_it_answers(shoal_server, monkeypatch):
@@ -140,4 +185,7 @@ def test_a_node_that_cannot_save_is_still_read(tmp_path):
         eventually(lambda: raw.info()["rdb_last_bgsave_status"] == "err")
         with shoal_cache.connect(server.url) as client:
             assert client.cache("c").get("k") == 1
+            assert client.cache("c").get_or_compute("other", lambda: 2) == 2
+            with pytest.raises(shoal_cache.ReadOnly, match="MISCONF"):
+                client.cache("c").set("k", 2)
         (tmp_path / "dump.rdb").rmdir()

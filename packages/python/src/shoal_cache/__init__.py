@@ -3,7 +3,7 @@
 from ._cache import Cache
 from ._client import Client, connect
 from ._codec import Serializer
-from ._errors import AccessDenied, Error, OutOfMemory, ServerError, Unavailable
+from ._errors import AccessDenied, Error, OutOfMemory, ReadOnly, ServerError, Unavailable
 from ._near import NearStats
 from ._server import Node, Server, shared, start
 
@@ -15,6 +15,7 @@ __all__ = [
     "NearStats",
     "Node",
     "OutOfMemory",
+    "ReadOnly",
     "Serializer",
     "Server",
     "ServerError",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -13,7 +14,8 @@ from ._claim import Claim, read_head
 from ._codec import MISSING, PLACEHOLDER, Codec
 from ._connection import Command
 from ._decorator import Cached, decorate
-from ._errors import Conflict, OutOfMemory, Unavailable
+from ._errors import CANNOT_STORE, Conflict, Error
+from ._fallback import Fallback
 from ._flights import Flights
 from ._near import NearStats
 from ._process import PerProcess
@@ -35,16 +37,17 @@ class Cache:
     A `ttl` is a number of seconds or a timedelta. With None, a key stays until it is deleted or evicted.
     """
 
-    def __init__(self, client: Client, name: str, near_bytes: int, codec: Codec) -> None:
+    def __init__(self, client: Client, name: str, near_bytes: int, codec: Codec, outage_ttl_s: float) -> None:
         self.name = name
         self._client = client
         self._cluster = client._cluster
         self._codec = codec
+        self._outage_ttl_s = outage_ttl_s
         self._prefix = f"{name}:".encode()
         # Every key has this tag, so that `clear` need not scan the database.
         self._tag = f"cache:{name}"
         self._reader = PerProcess(lambda: Reader(self._cluster, codec, near_bytes))
-        self._flights = PerProcess(Flights)
+        self._flights = PerProcess(lambda: Flights(independent=False))
         self._closure_names: set[str] = set()
 
     def get(self, key: str, default: Any = None) -> Any:
@@ -98,7 +101,17 @@ class Cache:
     def incr(self, key: str, delta: int = 1) -> int:
         """Adds to a number atomically, and keeps its lifetime and tags. Raises KeyError if it is missing."""
         full_key = self._full_key(key)
-        # Compare-and-set works with any serializer, which INCRBY does not.
+        if self._codec.is_decimal(delta):
+            try:
+                [counted] = self._write([full_key], ["ITEM.INCR", full_key, delta], repeatable=False)
+            except Error as error:
+                # A plain refusal has changed nothing: the value is a float, say, or the sum has over 64 bits.
+                if type(error) is not Error:
+                    raise
+            else:
+                if counted is None:
+                    raise KeyError(key)
+                return int(counted)
         while True:
             [item] = self._cluster.request(["ITEM.GET", full_key])
             data, version = item or (None, 0)
@@ -158,8 +171,9 @@ class Cache:
 
         The result is not stored if the key is set or deleted meanwhile, also by tag. If the loader raises
         an exception, the waiters of its process get it too, and another process takes over.
-        A caller runs the loader without storing its result after `wait`, or if the cluster is unavailable
-        or full. Every caller gets the value as the serializer reads it back.
+        A caller runs the loader without storing its result after `wait`, or if the cluster cannot store it.
+        In an outage, a near cache keeps that result for `outage_ttl`.
+        Every caller gets the value as the serializer reads it back.
         """
 
         def load() -> bytes:
@@ -176,7 +190,7 @@ class Cache:
         if value is MISSING:
             claim = self._claim(full_key, ttl, tags, wait)
             data = self._flights.get().compute(full_key, claim, load)
-            value = self._codec.serializer.loads(data)
+            value = self._codec.loads(data)
         return cast("T", value)
 
     async def aget_or_compute(
@@ -200,7 +214,7 @@ class Cache:
         if value is MISSING:
             claim = self._claim(full_key, ttl, tags, wait)
             data = await self._flights.get().acompute(full_key, claim, load)
-            value = self._codec.serializer.loads(data)
+            value = self._codec.loads(data)
         return cast("T", value)
 
     def cached(
@@ -224,6 +238,12 @@ class Cache:
         """The figures of the near cache in this process."""
         return self._reader.get().near.stats()
 
+    def _with_independent_callers(self) -> Cache:
+        """The same cache for callers that neither share their loaders' exceptions nor mind nested loads."""
+        view = copy.copy(self)
+        view._flights = PerProcess(lambda: Flights(independent=True))
+        return view
+
     def _full_key(self, key: str) -> bytes:
         if not isinstance(key, str):
             raise TypeError(f"a key must be a str, not {key!r}")
@@ -240,12 +260,16 @@ class Cache:
 
     def _claim(self, key: bytes, ttl: Duration | None, tags: Iterable[str], wait: Duration) -> Claim:
         wait_s = to_seconds("wait", wait)
-        return Claim(self._cluster, self._codec, key, _lifetime(ttl), self._tagging(tags), wait_s)
+        encoded = [self._tag.encode(), *to_tags(tags)]
+        kept_s = self._outage_ttl_s if ttl is None else min(self._outage_ttl_s, to_seconds("ttl", ttl))
+        fallback = Fallback(self._reader.get().near, self._codec, key, encoded, kept_s)
+        tagging: Command = ["TAGS", len(encoded), self._tag, *encoded[1:]]
+        return Claim(self._cluster, self._codec, key, _lifetime(ttl), tagging, wait_s, fallback)
 
     def _fetch_if_available(self, key: bytes) -> Any:
         try:
             return self._reader.get().fetch([key])[0]
-        except (Unavailable, OutOfMemory):
+        except CANNOT_STORE:
             return MISSING
 
     def _write(self, keys: Sequence[bytes], *commands: Command, repeatable: bool = True) -> list[Any]:

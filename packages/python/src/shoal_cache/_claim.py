@@ -18,7 +18,8 @@ from contextlib import suppress
 from ._cluster import Cluster
 from ._codec import MISSING, PLACEHOLDER, Codec
 from ._connection import Command
-from ._errors import Conflict, Error, OutOfMemory, Unavailable, log
+from ._errors import CANNOT_STORE, Conflict, Error, Unavailable, log
+from ._fallback import Fallback
 
 _RENEW_INTERVAL_S = 0.5
 _MIN_TERM_S = 60
@@ -28,7 +29,14 @@ _PLACEHOLDER_MS = 600_000
 
 class Claim:
     def __init__(
-        self, cluster: Cluster, codec: Codec, key: bytes, lifetime: Command, tags: Command, wait_s: float
+        self,
+        cluster: Cluster,
+        codec: Codec,
+        key: bytes,
+        lifetime: Command,
+        tags: Command,
+        wait_s: float,
+        fallback: Fallback,
     ) -> None:
         self.wait_s = wait_s
         self.term_s = max(wait_s, _MIN_TERM_S)
@@ -40,6 +48,8 @@ class Claim:
         self._key = key
         self._lifetime = lifetime
         self._tags = tags
+        self._fallback = fallback
+        self._is_outage = False
         # The lock must outlast a renewal that times out at one node and is slow at the next.
         self._hold_ms = int(2000 * (cluster.timeout + _RENEW_INTERVAL_S))
         self._handle: bytes | None = None
@@ -60,12 +70,17 @@ class Claim:
                     self._release(handle)
         except Conflict:
             return False
-        except (Unavailable, OutOfMemory) as error:
+        except CANNOT_STORE as error:
             log.warning("computing a value without the cache: %s", error)
+            if isinstance(error, Unavailable):
+                self._is_outage = True
+                self.found = self._fallback.begin()
             return True
 
     def store(self, data: bytes) -> None:
         """Stores the result, if the claim was granted and the key has not changed since."""
+        if self._is_outage:
+            self._fallback.keep(data)
         handle = self._handle
         if handle is None:
             return
@@ -84,6 +99,7 @@ class Claim:
     def close(self) -> None:
         """Gives the claim up without blocking, even while another thread is still in `attempt`."""
         self._closed.set()
+        self._fallback.close()
 
     def _occupy(self, data: bytes | None, handle: bytes) -> bool:
         if self._codec.decode(data) is not MISSING:

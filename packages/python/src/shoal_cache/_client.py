@@ -12,6 +12,7 @@ from ._arguments import Duration, to_bytes, to_seconds
 from ._cache import Cache
 from ._cluster import Cluster
 from ._codec import Codec, Serializer
+from ._fallback import OUTAGE_TTL_S
 from ._reader import Reader
 
 
@@ -38,14 +39,27 @@ class Client:
         # Ends the threads of a client that is dropped. At exit, other handlers may still want to use it.
         weakref.finalize(self, cluster.close).atexit = False
 
-    def cache(self, name: str, *, near: int | str = 0, serializer: Serializer = json) -> Cache:
-        """The cache of this name, with a near cache of `near` bytes, such as "64mb", in each process."""
+    def cache(
+        self,
+        name: str,
+        *,
+        near: int | str = 0,
+        serializer: Serializer = json,
+        outage_ttl: Duration = OUTAGE_TTL_S,
+    ) -> Cache:
+        """The cache of this name, with a near cache of `near` bytes, such as "64mb", in each process.
+
+        While the cluster is unavailable, the near cache keeps the results of loaders for `outage_ttl`,
+        or with 0 not at all.
+        """
         if not re.fullmatch(r"[\w.-]{1,64}", name):
             raise ValueError(f"a cache's name has 1 to 64 letters, digits, '_', '.' and '-', unlike {name!r}")
         near_bytes = to_bytes("near", near)
-        cache = self._caches.setdefault(name, Cache(self, name, near_bytes, Codec(serializer)))
-        if cache._reader.get().near.max_bytes != near_bytes or cache._codec.serializer != serializer:
-            raise ValueError(f"the cache {name!r} is already open with another near or serializer")
+        outage_ttl_s = to_seconds("outage_ttl", outage_ttl) if outage_ttl else 0
+        cache = self._caches.setdefault(name, Cache(self, name, near_bytes, Codec(serializer), outage_ttl_s))
+        settings = (cache._reader.get().near.max_bytes, cache._codec.serializer, cache._outage_ttl_s)
+        if settings != (near_bytes, serializer, outage_ttl_s):
+            raise ValueError(f"the cache {name!r} is already open with other options")
         return cache
 
     def close(self) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import marshal
+import pickle
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -17,6 +18,7 @@ Snapshot = tuple[Callable[[Any], Any] | None, Any]
 """A function and the argument from which it makes a copy of a value; or None and an immutable value."""
 
 _IMMUTABLE = frozenset({str, bytes, int, float, bool, type(None)})
+_SERVERS_INTEGERS = range(-(2**63), 2**63)
 
 
 class Serializer(Protocol):
@@ -34,6 +36,9 @@ class Codec:
         self.serializer = serializer
 
     def encode(self, value: object) -> bytes:
+        # The server can add only to decimal digits. No pickle looks like those.
+        if self.serializer is pickle and type(value) is int and value in _SERVERS_INTEGERS:
+            return b"%d" % value
         data = self.serializer.dumps(value)
         if isinstance(data, str):
             return data.encode()
@@ -41,12 +46,21 @@ class Codec:
             raise ValueError(f"a serialized value must not begin with {PLACEHOLDER!r}")
         return data
 
+    def loads(self, data: bytes) -> Any:
+        if self.serializer is pickle and data.removeprefix(b"-").isdigit():
+            return int(data)
+        return self.serializer.loads(data)
+
+    def is_decimal(self, number: object) -> bool:
+        """Whether `number` is an integer that is stored as the server's commands write it."""
+        return type(number) is int and self.encode(number) == b"%d" % number
+
     def decode(self, data: bytes | None) -> Any:
         """The value, or MISSING. Unreadable data is a miss, so that a deployment may change its classes."""
         if data is None or data.startswith(PLACEHOLDER):
             return MISSING
         try:
-            return self.serializer.loads(data)
+            return self.loads(data)
         except Exception as error:
             log.warning("a cached value is unreadable and counts as missing: %s", error)
             return MISSING

@@ -10,7 +10,7 @@ import redis
 from redis._parsers import _RESP3Parser
 from redis.connection import parse_url
 
-from ._errors import AccessDenied, Conflict, Error, OutOfMemory, Unavailable
+from ._errors import AccessDenied, Conflict, Error, OutOfMemory, ReadOnly, Unavailable
 
 Command = Sequence[bytes | str | int]
 Invalidate = Callable[[list[bytes] | None], None]
@@ -160,6 +160,10 @@ def _translate(error: Exception, address: Address) -> Error:
             return AccessDenied(message)
         case redis.OutOfMemoryError():
             return OutOfMemory(message)
+        case redis.ReadOnlyError():
+            return ReadOnly(message)
+        case redis.ResponseError() if code == "MISCONF":
+            return ReadOnly(message)
         case redis.exceptions.ClusterDownError() | redis.exceptions.TryAgainError():
             return Unavailable(message)
         case redis.exceptions.MovedError():

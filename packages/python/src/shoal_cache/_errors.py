@@ -21,9 +21,17 @@ class OutOfMemory(Error):
     """The server is full and can evict nothing."""
 
 
+class ReadOnly(Error):
+    """The server takes no writes for now: it cannot save to its disk, or it follows another server."""
+
+
 class ServerError(Error):
     """A local server could not start, or could not do what it was told."""
 
 
 class Conflict(Error):
     """Another client has locked or changed the key. Users of the package never see this."""
+
+
+CANNOT_STORE = (Unavailable, OutOfMemory, ReadOnly)
+"""The failures that say nothing against the request, so that a caller may go on without the cache."""

@@ -3,6 +3,9 @@
 Its leader claims the key in the cluster, and the others wait here. They share the leader's exception, but
 its value only if the flight began after they asked: an earlier one may predate a removal that they know of.
 So they join a second flight, which normally just finds the stored value.
+
+Django's callers each bring a loader of their own, which may fail for that one request. They are
+`independent`: they take over from a leader that has failed, and may ask for a key within its own loader.
 """
 
 import asyncio
@@ -28,9 +31,9 @@ class _Flight:
         # A running future cannot be cancelled by one of its waiters.
         self.ended.set_running_or_notify_cancel()
 
-    def result(self) -> bytes | None:
+    def result(self, independent: bool) -> bytes | None:
         """None if the leader was cancelled or has not finished."""
-        if self.error is not None:
+        if self.error is not None and not independent:
             raise self.error
         return self.data
 
@@ -39,7 +42,8 @@ _led: ContextVar[tuple[_Flight, ...]] = ContextVar("shoal_cache_flights", defaul
 
 
 class Flights:
-    def __init__(self) -> None:
+    def __init__(self, independent: bool) -> None:
+        self._independent = independent
         self._flights: dict[bytes, _Flight] = {}
         # Reentrant, as the garbage collector may end an abandoned task's flight at any point.
         self._lock = threading.RLock()
@@ -47,7 +51,7 @@ class Flights:
     def compute(self, key: bytes, claim: Claim, load: Callable[[], bytes]) -> bytes:
         deadline = time.monotonic() + claim.wait_s
         has_waited = False
-        while _left(deadline):
+        while _left(deadline) and not self._is_nested(key):
             flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
@@ -57,7 +61,7 @@ class Flights:
                 # The leader is a task of this thread, and cannot go on while this call blocks.
                 break
             concurrent.futures.wait([flight.ended], _left(deadline))
-            data = flight.result()
+            data = flight.result(self._independent)
             if data is not None and has_waited:
                 return data
             has_waited = True
@@ -66,7 +70,7 @@ class Flights:
     async def acompute(self, key: bytes, claim: Claim, load: Callable[[], Awaitable[bytes]]) -> bytes:
         deadline = time.monotonic() + claim.wait_s
         has_waited = False
-        while _left(deadline):
+        while _left(deadline) and not self._is_nested(key):
             flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
@@ -78,17 +82,22 @@ class Flights:
                 await asyncio.wait([ended], timeout=_left(deadline))
             finally:
                 ended.cancel()
-            data = flight.result()
+            data = flight.result(self._independent)
             if data is not None and has_waited:
                 return data
             has_waited = True
         return await load()
 
+    def _is_nested(self, key: bytes) -> bool:
+        """Whether the caller is the loader of `key`, and so would wait for itself."""
+        is_nested = self._flights.get(key) in _led.get()
+        if is_nested and not self._independent:
+            raise RuntimeError(f"the loader of {key.decode()!r} asks for its own key")
+        return is_nested
+
     def _join(self, key: bytes, term_s: float) -> tuple[_Flight, bool]:
         with self._lock:
             flight = self._flights.get(key)
-            if flight in _led.get():
-                raise RuntimeError(f"the loader of {key.decode()!r} asks for its own key")
             if flight is not None and _left(flight.term_end):
                 return flight, False
             flight = self._flights[key] = _Flight(term_s)

@@ -2,6 +2,9 @@
 
 Invariant: a value is kept only if no invalidation of its key has come since before it was asked for.
 A read therefore first enters the key as pending, and fills it only if it is still pending.
+
+In an outage, no invalidation can come. It then holds only what loaders of this process have just computed,
+so that the database does not get the whole load.
 """
 
 import sys
@@ -43,6 +46,9 @@ class Near:
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         self._tagged: dict[bytes, set[bytes]] = {}
         self._pending: set[bytes] = set()
+        self._is_outage = False
+        # The keys that are being computed in an outage, and by whom.
+        self._loaders: dict[bytes, object] = {}
         self._bytes = 0
         self._hits = 0
         self._misses = 0
@@ -54,7 +60,7 @@ class Near:
         with self._lock:
             entry = self._entries.get(key)
             now = time.monotonic()
-            if entry is None or now >= entry.expires or now >= self.trusted_until:
+            if entry is None or now >= entry.expires or (now >= self.trusted_until and not self._is_outage):
                 self._misses += 1
                 return MISSING
             self._entries.move_to_end(key)
@@ -68,36 +74,62 @@ class Near:
             self._pending = set(keys)
 
     def fill(self, key: bytes, snapshot: Snapshot, expires: float, tags: Sequence[bytes]) -> None:
-        size = _ENTRY_BYTES + len(key) + sys.getsizeof(snapshot[1])
-        size += sum(_TAG_BYTES + len(tag) for tag in tags)
         with self._lock:
+            self._set_outage(False)
             self._remove(key)
-            if key not in self._pending or size > self.max_bytes:
-                return
-            while self._bytes + size > self.max_bytes:
-                self._remove(next(iter(self._entries)))
-            for tag in tags:
-                self._tagged.setdefault(tag, set()).add(key)
-            self._entries[key] = _Entry(snapshot, expires, tags, size)
-            self._bytes += size
+            if key in self._pending:
+                self._insert(key, snapshot, expires, tags)
+
+    def begin_load(self, key: bytes, loader: object) -> None:
+        """Notes that a `loader` begins in an outage. `end_load` must follow."""
+        with self._lock:
+            self._loaders[key] = loader
+
+    def fill_loaded(
+        self, key: bytes, loader: object, snapshot: Snapshot, expires: float, tags: Sequence[bytes]
+    ) -> None:
+        """Keeps the result of a `loader`, unless this process has tried to change its key meanwhile."""
+        with self._lock:
+            if self._loaders.get(key) is loader:
+                self._set_outage(True)
+                self._remove(key)
+                self._insert(key, snapshot, expires, tags)
+
+    def end_load(self, key: bytes, loader: object) -> None:
+        with self._lock:
+            if self._loaders.get(key) is loader:
+                del self._loaders[key]
+
+    def end_outage(self) -> None:
+        """Drops what was computed in an outage, as the cluster answers again."""
+        with self._lock:
+            self._set_outage(False)
+
+    def lose_tracking(self) -> None:
+        """Drops the values that were read from the cluster, as their invalidations can no longer come."""
+        with self._lock:
+            self._pending.clear()
+            if not self._is_outage:
+                self._clear()
 
     def invalidate(self, keys: Iterable[bytes] | None) -> None:
         """Drops these keys, or all keys."""
         with self._lock:
             if keys is None:
                 self._pending.clear()
-                self._entries.clear()
-                self._tagged.clear()
-                self._bytes = 0
+                self._loaders.clear()
+                self._clear()
                 return
             for key in keys:
                 self._pending.discard(key)
+                self._loaders.pop(key, None)
                 self._remove(key)
 
     def invalidate_tagged(self, tags: Iterable[bytes]) -> None:
         with self._lock:
             # The tags of pending keys are not known yet.
             self._pending.clear()
+            self._loaders.clear()
             for tag in tags:
                 for key in list(self._tagged.get(tag, ())):
                     self._remove(key)
@@ -105,6 +137,28 @@ class Near:
     def stats(self) -> NearStats:
         with self._lock:
             return NearStats(self._hits, self._misses, len(self._entries), self._bytes)
+
+    def _set_outage(self, is_outage: bool) -> None:
+        if is_outage != self._is_outage:
+            self._clear()
+            self._is_outage = is_outage
+
+    def _clear(self) -> None:
+        self._entries.clear()
+        self._tagged.clear()
+        self._bytes = 0
+
+    def _insert(self, key: bytes, snapshot: Snapshot, expires: float, tags: Sequence[bytes]) -> None:
+        size = _ENTRY_BYTES + len(key) + sys.getsizeof(snapshot[1])
+        size += sum(_TAG_BYTES + len(tag) for tag in tags)
+        if size > self.max_bytes:
+            return
+        while self._bytes + size > self.max_bytes:
+            self._remove(next(iter(self._entries)))
+        for tag in tags:
+            self._tagged.setdefault(tag, set()).add(key)
+        self._entries[key] = _Entry(snapshot, expires, tags, size)
+        self._bytes += size
 
     def _remove(self, key: bytes) -> None:
         entry = self._entries.pop(key, None)

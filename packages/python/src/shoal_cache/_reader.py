@@ -4,7 +4,8 @@ A node tracks keys for one connection, and forgets them when it closes. So a sin
 reads that fill the near cache, their invalidations, and a heartbeat. Callers take turns on it, and a
 listener thread serves it in between. A caller that finds it busy reads through the pool and keeps nothing.
 
-Invariant: the near cache holds only values that were read through the current connection.
+Invariant: the near cache holds only values that were read through the current connection, or computed in an
+outage.
 """
 
 import selectors
@@ -50,10 +51,12 @@ class Reader:
     def close(self) -> None:
         with self._turn:
             self._disconnect()
+        self.near.invalidate(None)
 
     def _fetch_and_keep(self, keys: Sequence[bytes]) -> list[Any]:
         asked = time.monotonic()
         replies = self._cluster.with_failover(lambda address: self._read(address, keys))
+        self.near.end_outage()
         values = []
         for index, key in enumerate(keys):
             data, ttl_ms, tags = replies[3 * index : 3 * index + 3]
@@ -99,7 +102,7 @@ class Reader:
         return connection
 
     def _disconnect(self) -> None:
-        self.near.invalidate(None)
+        self.near.lose_tracking()
         if self._connection is not None:
             self._connection.close()
             self._connection = None

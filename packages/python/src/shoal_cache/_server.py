@@ -21,6 +21,7 @@ from ._cache import Cache
 from ._client import connect
 from ._codec import Serializer
 from ._errors import ServerError
+from ._fallback import OUTAGE_TTL_S
 
 StrPath = str | os.PathLike[str]
 Directive = StrPath | int | Sequence[StrPath | int]
@@ -90,9 +91,16 @@ class Server:
         """The process id of the first node."""
         return self.nodes[0].pid
 
-    def cache(self, name: str, *, near: int | str = 0, serializer: Serializer = json) -> Cache:
+    def cache(
+        self,
+        name: str,
+        *,
+        near: int | str = 0,
+        serializer: Serializer = json,
+        outage_ttl: Duration = OUTAGE_TTL_S,
+    ) -> Cache:
         """As `Client.cache`. For TLS options or another user, pass `url` to `connect`."""
-        return self._client.cache(name, near=near, serializer=serializer)
+        return self._client.cache(name, near=near, serializer=serializer, outage_ttl=outage_ttl)
 
     def advance(self, duration: Duration = 0, /, **units: float) -> None:
         """Moves the clock of a lone, private server by seconds, a timedelta, or its keywords: `hours=1`."""

@@ -13,10 +13,12 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
+from ._arguments import Duration
 from ._cache import Cache
 from ._client import connect
 from ._codec import MISSING
-from ._errors import OutOfMemory, Unavailable, log
+from ._errors import CANNOT_STORE, Unavailable, log
+from ._fallback import OUTAGE_TTL_S
 from ._process import PerProcess
 from ._server import shared
 
@@ -24,12 +26,15 @@ from ._server import shared
 _opened: list[tuple[object, Cache]] = []
 _opening = PerProcess(threading.Lock)
 
+# Like Django's own local backends, a directory's server has a limit, and evicts.
+_LOCAL_LIMIT = {"maxmemory": "256mb", "maxmemory_policy": "allkeys-adaptive"}
+
 
 class ShoalCache(BaseCache):
     """LOCATION is a URL, a list of URLs, or the absolute path of a directory for `shoal_cache.shared`.
 
-    OPTIONS has `serializer`, and may have `name`, `near`, `fail_silently`, and the other arguments of
-    `shoal_cache.connect` or `shoal_cache.shared`.
+    OPTIONS has `serializer`, and may have `name`, `near`, `outage_ttl`, `fail_silently`, and the other
+    arguments of `shoal_cache.connect` or `shoal_cache.shared`.
     """
 
     def __init__(self, location: Any, params: dict[str, Any]) -> None:
@@ -101,7 +106,7 @@ class ShoalCache(BaseCache):
                 self.shoal.delete_many(values)
             else:
                 self.shoal.set_many(values, ttl=ttl, tags=tags)
-        except (Unavailable, OutOfMemory) as error:
+        except CANNOT_STORE as error:
             self._fail(error)
             return list(data)
         return []
@@ -215,19 +220,29 @@ class ShoalCache(BaseCache):
         log.warning("going on without the cache: %s", error)
 
 
-def _open(location: Any, serializer: Any, name: str = "django", near: int | str = 0, **options: Any) -> Cache:
+def _open(
+    location: Any,
+    serializer: Any,
+    name: str = "django",
+    near: int | str = 0,
+    outage_ttl: Duration = OUTAGE_TTL_S,
+    **options: Any,
+) -> Cache:
     try:
         if isinstance(serializer, str):
             serializer = pkgutil.resolve_name(serializer)
         is_directory = isinstance(location, str | os.PathLike) and os.path.isabs(location)
+        # These would override the limit in a file.
+        if is_directory and "config" not in options:
+            options = {**_LOCAL_LIMIT, **options}
         with ExitStack() as on_failure:
             source = shared(location, **options) if is_directory else connect(_urls(location), **options)
             on_failure.callback(source.close)
-            cache = source.cache(name, near=near, serializer=serializer)
+            cache = source.cache(name, near=near, serializer=serializer, outage_ttl=outage_ttl)
             on_failure.pop_all()
     except (AttributeError, ImportError, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"ShoalCache has a bad LOCATION or OPTIONS: {error}") from error
-    return cache
+    return cache._with_independent_callers()
 
 
 def _urls(location: Any) -> Any:
