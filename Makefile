@@ -92,10 +92,11 @@ with = ($(foreach program,$(1),command -v $(program) >/dev/null || \
 	{ echo "not tested: $(2), as $(program) is missing"; $(call may_lack,$(program)); exit; };) $(2))
 
 # Each package is built, installed outside the checkout, and tested there.
-PACKAGES ?= npm/test python/test dotnet/test test-release
+PACKAGES ?= npm/test python/test dotnet/test test-install test-release
 NEEDS_npm/test := npm openssl
 NEEDS_python/test := python3
 NEEDS_dotnet/test := dotnet
+NEEDS_test-install := npm python3 git
 NEEDS_test-release := npm python3 dotnet cargo-deb
 
 test-packages: build-tests
@@ -228,7 +229,7 @@ endif
 
 # The packages for npm, pip and NuGet, the scripts of a release, and the workflows.
 lint-packages:
-	shellcheck -x packages/release packages/test-release packages/cross/install packages/*/build packages/*/test packages/*/lint packages/*/*.sh
+	shellcheck -x packages/release packages/test-install packages/test-release packages/cross/install packages/*/build packages/*/test packages/*/lint packages/*/*.sh
 	packages/npm/lint
 	packages/python/lint
 	$(call with,dotnet,packages/dotnet/lint)

@@ -19,8 +19,14 @@ const here = dirname(fileURLToPath(import.meta.url));
 const top = join(here, "../..");
 const [staged, ...pairs] = process.argv.slice(2);
 const main = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));
+// These are for an installation from the sources.
+delete main.scripts;
+delete main.files;
 const [, version] =
   /^version = "(.+)"/m.exec(readFileSync(join(top, "Cargo.toml"), "utf8")) ?? fail("Cargo.toml has no version");
+for (const manifest of [join(here, "package.json"), join(top, "package.json")]) {
+  if (JSON.parse(readFileSync(manifest, "utf8")).version !== version) fail(`${manifest} is not at version ${version}`);
+}
 
 /** @type {Record<string, string>} */
 const optionalDependencies = {};

@@ -1,8 +1,15 @@
-"""Puts a ready binary into the wheel, whose platform tag says what that binary needs. ./build runs this."""
+"""Puts the server into the wheel: the one that SHOAL_BINARY names, or else one that cargo builds.
 
+A wheel is for the machine that builds it. For a release, ./build names a target, and the platform tag then
+says what the binary needs.
+"""
+
+import json
 import os
 import re
 import shutil
+import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +19,7 @@ from elftools.elf.gnuversions import GNUVerNeedSection
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from macholib.mach_o import CPU_TYPE_NAMES, LC_BUILD_VERSION, LC_VERSION_MIN_MACOSX
 from macholib.MachO import MachO
+from packaging.tags import platform_tags
 
 # The first version that pip knows for both processors.
 OLDEST_GLIBC_MINOR = 17
@@ -20,18 +28,45 @@ SYSTEM_LIBRARY = re.compile(r"(lib(c|m|dl|rt|util|pthread|gcc_s)|ld-linux[\w-]*)
 
 class BinaryHook(BuildHookInterface):  # type: ignore[type-arg]
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        target = os.environ["SHOAL_WHEEL_TARGET"]
-        binary = Path(os.environ["SHOAL_WHEEL_BINARY"])
-        try:
-            platform = platform_tag(target, binary, os.environ["SHOAL_WHEEL_TARGETS"].split())
-        except Exception as error:
-            raise SystemExit(f"build: cannot pack {binary} for {target}: {error}") from error
-        copy = Path(self.root, "shoal.exe" if "windows" in target else "shoal")
+        given = os.environ.get("SHOAL_BINARY")
+        binary = Path(given) if given else compile_server(Path(self.root).resolve().parent.parent)
+        if not binary.is_file():
+            raise SystemExit(f"shoal-cache: SHOAL_BINARY must be the absolute path of a file, not {binary}")
+        if target := os.environ.get("SHOAL_WHEEL_TARGET"):
+            try:
+                platform = platform_tag(target, binary, os.environ["SHOAL_WHEEL_TARGETS"].split())
+            except Exception as error:
+                raise SystemExit(f"build: cannot pack {binary} for {target}: {error}") from error
+        else:
+            platform = next(iter(platform_tags()))
+        self._copies = tempfile.TemporaryDirectory()
+        copy = Path(self._copies.name, "shoal.exe" if platform.startswith("win") else "shoal")
         shutil.copyfile(binary, copy)
         copy.chmod(0o755)
         build_data["force_include"][str(copy)] = f"shoal_cache/bin/{copy.name}"
         build_data["tag"] = f"py3-none-{platform}"
         build_data["pure_python"] = False
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._copies.cleanup()
+
+
+def compile_server(top: Path) -> Path:
+    """Builds the server from the repository at `top`, and returns its path."""
+    if shutil.which("cargo") is None:
+        raise SystemExit(
+            "shoal-cache: cargo is missing. Install Rust from https://rustup.rs and a C compiler, "
+            "or set SHOAL_BINARY to the path of a ready binary"
+        )
+    command = ["cargo", "build", "--release", "--locked", "--bin", "shoal"]
+    # Cargo says where the program is, which its settings may change.
+    built = subprocess.run(
+        [*command, "--message-format", "json-render-diagnostics"], cwd=top, stdout=subprocess.PIPE
+    )
+    if built.returncode != 0:
+        raise SystemExit(f"shoal-cache: `{' '.join(command)}` has failed, for the reason above")
+    paths = (json.loads(line).get("executable") for line in built.stdout.splitlines())
+    return Path(next(filter(None, paths)))
 
 
 def platform_tag(target: str, binary: Path, all_targets: list[str]) -> str:

@@ -1,10 +1,15 @@
-// Finds the binary, which comes in a package of its own for each platform.
+// Finds the binary. A release has a package for each platform, and an installation from the sources puts it beside this file.
 
 import { spawnSync } from "node:child_process";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
 import { ShoalError } from "./error";
+
+const FILE = process.platform === "win32" ? "shoal.exe" : "shoal";
 
 export function findBinary(): string {
   if (process.env.SHOAL_BINARY) return process.env.SHOAL_BINARY;
+  if (existsSync(join(__dirname, FILE))) return join(__dirname, FILE);
   const name = `shoal-cache-${process.platform}-${process.arch}`;
   const packages = process.platform === "linux" ? [`${name}-gnu`, `${name}-musl`] : [name];
   const [preferred, fallback] = packages.map(binaryOf).filter((path) => path !== undefined);
@@ -19,7 +24,7 @@ export function findBinary(): string {
 
 function binaryOf(name: string): string | undefined {
   try {
-    return require.resolve(`${name}/${process.platform === "win32" ? "shoal.exe" : "shoal"}`);
+    return require.resolve(`${name}/${FILE}`);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code === "MODULE_NOT_FOUND") return undefined;
     throw error;
