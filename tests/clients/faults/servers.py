@@ -111,7 +111,7 @@ class Shoal(Machines):
     def start(self, number):
         options = f"""--bind {host(number)} --workers 1 --cluster-lease-time {os.environ.get("LEASE_MS", "2000")}
             --sentinel-port {SENTINEL_PORT} --notify-keyspace-events Ex {os.environ.get("DIRECTIVES", "")}"""
-        command = [os.environ["SHOAL"], stage.ROOT / "conf/cluster.conf", *options.split()]
+        command = [os.environ["SHOAL"], stage.ROOT / "conf/cluster.conf", *haproxy.OPEN, *options.split()]
         self.run_on(number, Path(f"cache{number}"), command)
 
     def is_whole(self):

@@ -1,6 +1,6 @@
 """Clients with default settings behind conf/haproxy.cfg, while a node is killed, falls silent, or is cut off from the others.
 
-Both that file and conf/cluster.conf are used as they are. Each node has a network namespace with its address from these files.
+That file is used as it is, and conf/cluster.conf with the options `OPEN`. Each node has a network namespace with its address from these files.
 """
 
 import os
@@ -47,12 +47,16 @@ def start_network():
             ip(f"-n cache{number} {words}")
 
 
+# No password, no disk, and a port for memcached's clients.
+OPEN = ["--requirepass", "", "--protected-mode", "no", "--appendonly", "no", "--memcached-port", "11211"]
+
+
 def start_node(number):
     directory = Path(f"cache{number}")
     directory.mkdir(exist_ok=True)
     command = ["ip", "netns", "exec", directory.name, os.environ["SHOAL"], stage.ROOT / "conf/cluster.conf"]
     options = ["--bind", f"10.0.0.{number}", "--workers", "1", "--cluster-lease-time", stage.LEASE_MS]
-    processes[number] = stage.start(command + options, directory)
+    processes[number] = stage.start(command + OPEN + options, directory)
 
 
 def start_haproxy():
