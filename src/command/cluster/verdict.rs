@@ -75,7 +75,9 @@ pub(super) fn append(
 
 fn remedy(why: NotReady) -> &'static str {
     match why {
-        NotReady::Joining => "start the nodes that `join` names, and give all the same cluster-secret",
+        NotReady::Joining => {
+            "start the nodes that `join` names, and give all the same cluster-secret. If they have a cluster-port of their own, join them as host:port@cluster-port"
+        }
         NotReady::NoLease => "start the nodes that have ended, or repair the network to them",
         NotReady::Busy => "wait for the script, or end it by SCRIPT KILL",
         NotReady::Paused => "wait for the end of the pause, or send CLIENT UNPAUSE",
