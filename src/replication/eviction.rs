@@ -12,11 +12,14 @@ use std::time::{Duration, Instant};
 
 /// How often primaries are asked, and the maximum time a primary spends on one request.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// How often they are asked while clients write faster than that lets them evict.
+const HURRIED_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Periodically asks primaries to evict keys for this node, as long as it runs.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
-        tokio::time::sleep(until_due(EVICTION_INTERVAL)).await;
+        let is_hurried = evict::has_made_up_for_others(&worker.state);
+        tokio::time::sleep(until_due(if is_hurried { HURRIED_INTERVAL } else { EVICTION_INTERVAL })).await;
         if !worker.state.cluster.is_on() {
             continue;
         }

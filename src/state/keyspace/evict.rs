@@ -91,6 +91,8 @@ struct Progress {
     excess: AtomicUsize,
     /// Until when this excess is tolerated, as Unix time in ms.
     borne_until_ms: AtomicI64,
+    /// When this node last evicted in the place of other nodes, as Unix time in ms.
+    made_up_ms: AtomicI64,
     /// The [`settings_number`] under which the last eviction found nothing to evict; 0 if it found something.
     stuck_under: AtomicI64,
     /// The share of its entries that may be evicted, in thousandths.
@@ -327,6 +329,9 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     } else {
         usize::MAX
     };
+    if found > ceiling {
+        eviction.made_up_ms.store(now_ms, Relaxed);
+    }
     let borne = if is_borne { ceiling.min(by_all + evictor.borne) } else { 0 };
     let wanted = found.saturating_sub(borne);
     if wanted == 0 {
@@ -597,6 +602,14 @@ pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     let owed = take_owed(state, scope);
     let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
+}
+
+/// Whether writes have lately outrun what other nodes were asked to evict, so that this one has given up too many of its own keys.
+pub(crate) fn has_made_up_for_others(state: &State) -> bool {
+    const LATELY_MS: u64 = 1000;
+    let now_ms = unix_ms();
+    Scope::all(state)
+        .any(|scope| now_ms.abs_diff(state.eviction.of(scope).made_up_ms.load(Relaxed)) < LATELY_MS)
 }
 
 /// How many bytes the other nodes are to evict in this round.
