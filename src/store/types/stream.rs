@@ -302,7 +302,7 @@ impl Stream {
     pub(crate) fn bytes_of_groups(&self) -> usize {
         let groups: usize =
             self.groups.iter().map(|(name, group)| name.len() + group.allocated_bytes()).sum();
-        groups + self.producers.as_ref().map_or(0, |own| own.weight())
+        groups + self.producers.as_ref().map_or(0, |own| own.allocated_bytes())
     }
 
     /// About the memory of its entries.

@@ -159,6 +159,19 @@ fn a_snapshot_fails_if_it_has_no_memory_for_the_groups_of_a_stream() {
     assert_eq!(text(&client.line("SAVE").unwrap()), "OK");
 }
 
+/// Their names were not counted, and the snapshot copied them three times.
+#[test]
+fn a_snapshot_fails_if_it_has_no_memory_for_the_producers_of_a_stream() {
+    for names in ["i .. ('x'):rep(40000), 'm'", "i, ('x'):rep(40000)"] {
+        let node = capped(300, &["--stop-writes-on-bgsave-error", "no"]);
+        let client = &mut node.connect();
+        repeat(client, 2000, &format!("redis.call('XADD', 'jobs', 'IDMP', {names}, '*', 'f', 'v')"));
+        assert!(client.line("SAVE").unwrap().is_error(), "{names}");
+        client.line("DEL jobs").unwrap();
+        assert_eq!(text(&client.line("SAVE").unwrap()), "OK");
+    }
+}
+
 #[test]
 fn other_commands_that_take_what_they_return_take_nothing_either() {
     let all_fields =
