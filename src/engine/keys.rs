@@ -178,6 +178,8 @@ struct Rare {
     has_other_databases: bool,
     /// Whether its partitions have messages of it, which the reply waits for.
     has_notices: bool,
+    /// The large values among its effects so far, which have yet to be copied to the replicas and the log.
+    unsent_bytes: usize,
     /// What it has published without holding a partition of this node.
     messages: Vec<super::pubsub::Message>,
     written: warm::Written,

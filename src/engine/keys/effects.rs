@@ -190,13 +190,22 @@ impl<'a> Keys<'a> {
     #[cold]
     fn write_effects(&mut self, replayed: Option<u8>, args: Args) {
         let (db, now_ms) = (self.db, self.effect_time());
+        let mut values_bytes = 0;
         for (number, partition) in &mut self.held {
             match replayed {
                 Some(at) if at == *number => partition.note_command(db, now_ms, args.iter()),
                 // A transaction may hold all partitions, of which each command changes few.
                 _ if !partition.replication.as_ref().is_some_and(|own| own.has_changed()) => {}
-                _ => partition.note_states(),
+                _ => {
+                    let before = partition.replication.as_mut().map_or(0, |own| own.effects().len());
+                    partition.note_states();
+                    let after = partition.replication.as_mut().map_or(0, |own| own.effects().len());
+                    values_bytes += after.saturating_sub(before);
+                }
             }
+        }
+        if values_bytes > crate::memory::SMALL_BYTES {
+            self.rare().unsent_bytes += values_bytes;
         }
     }
 

@@ -16,13 +16,16 @@ pub(crate) struct Grants<'s> {
     is_replaying: bool,
     /// Whether replicas and the log get the values that the command stores, instead of the command.
     sends_values: bool,
+    /// The values that earlier commands of its transaction or script have stored. They are sent when that ends.
+    unsent_bytes: usize,
 }
 
 impl<'s> Keys<'s> {
     #[inline]
     pub(crate) fn grants(&self) -> Grants<'s> {
         let sends_values = self.held.len() > 1 || self.state.exports.taps.is_on() || self.is_copy();
-        Grants { state: self.state, is_replaying: self.is_replaying(), sends_values }
+        let unsent_bytes = self.rare.as_ref().map_or(0, |rare| rare.unsent_bytes);
+        Grants { state: self.state, is_replaying: self.is_replaying(), sends_values, unsent_bytes }
     }
 
     /// Memory to put the value of `key` under another key as well or, unless it `stays`, instead.
@@ -88,10 +91,11 @@ impl Grants<'_> {
             return Ok(Account::default());
         }
         let is_sent = self.sends_values && self.state.writes_effects();
-        // The value is encoded before it becomes an effect.
-        let sent = if is_sent { stored * (1 + self.state.copies_of_a_change()) } else { 0 };
+        // The value is encoded before it becomes an effect. The buffer with the earlier ones may move as it grows.
+        let copies = self.state.copies_of_a_change();
+        let sent = if is_sent && stored > 0 { stored * (1 + copies) + self.unsent_bytes * copies } else { 0 };
         let fits_elsewhere = if is_sent {
-            self.state.fits_at_other_nodes(stored)
+            self.state.fits_at_other_nodes(stored + self.unsent_bytes)
         } else {
             self.state.replays_at_other_nodes(bytes.min(stored))
         };
