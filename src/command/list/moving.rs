@@ -35,7 +35,7 @@ const WAITS: Inspect = Inspect {
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
     command("blmovem", -6, Group::List, blmovem)
-        .edits(Edit::Move)
+        .edits(Edit::MoveSeveral)
         .inspect(&WAITS)
         .spread(Spread::Together)
         .flags(MOVE.or(flag::BLOCKING))
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "Moves several elements from one list to another and returns them. Blocks until there are enough.",
         ),
     command("lmovem", -5, Group::List, lmovem)
-        .edits(Edit::Move)
+        .edits(Edit::MoveSeveral)
         .inspect(&MOVES)
         .spread(Spread::Together)
         .flags(MOVE)
@@ -123,6 +123,9 @@ impl<'a> Move<'a> {
         push.reserve(count, bytes - count * ELEMENT_BYTES);
         self.elements(list, count).take(count).for_each(|element| push.push(element.as_bytes(&mut digits)));
 
+        if source == destination {
+            cx.keys.save_rotation(source, [from, to], count, list_limits(cx.state));
+        }
         let is_in_place = source == destination && from == to;
         if is_in_place && count < len {
             self.pop(cx, from, count)?;

@@ -17,6 +17,7 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Event, fingerprint};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::table::Keyed;
+use crate::store::types::list::{End, ListLimits};
 use crate::store::undo::Part;
 use crate::store::value::Object;
 use part::Before;
@@ -262,6 +263,26 @@ impl Keys<'_> {
         {
             let members = members.iter().map(|member| (member.clone(), true)).collect();
             uncommitted.save_part(db, entry, Part::Members(members));
+        }
+    }
+
+    /// Saves that the running command is about to move `count` elements between these ends of the list at `key`.
+    pub(crate) fn save_rotation(
+        &mut self,
+        key: &[u8],
+        [from, to]: [End; 2],
+        count: usize,
+        limits: ListLimits,
+    ) {
+        let db = self.db;
+        let (partition, h) = self.enter(key);
+        if let (Some(uncommitted), Some(entry)) = (&mut partition.uncommitted, partition.dbs[db].find(h, key))
+            && let ValueRef::Object(Object::List(list)) = entry.value()
+            && !uncommitted.has_saved(db, key)
+        {
+            let rest = list.len() - count;
+            uncommitted.save_part(db, entry, Part::of_list(list, from, count, rest, limits));
+            uncommitted.save_part(db, entry, Part::of_list(list, to, 0, rest, limits));
         }
     }
 

@@ -196,8 +196,10 @@ pub(crate) enum Edit {
     Pop(End),
     /// The end that the request names after its keys, from which it takes.
     PopNamed,
-    /// The ends that the request names, between which it moves elements.
+    /// The ends that the request names, between which it moves an element.
     Move,
+    /// The same for several elements. If they move within one list, the command saves them itself.
+    MoveSeveral,
     /// The back of its source, and the front of its destination.
     MoveLast,
     /// What lies outside a range of a list.

@@ -158,15 +158,19 @@ fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLi
             let end = side(args.get(number(args.get(keys_at))?.checked_add(keys_at + 1)?)?)?;
             smallvec![(end, pop_count(command, args)?)]
         }
-        Edit::Move | Edit::MoveLast => {
-            let (has_sides, has_options) = (matches!(command.edit, Edit::Move), args.len() > 5);
+        Edit::MoveSeveral if args[1] == args[2] => {
+            let is_few = command.inspect.part_used?(args, 1).ends <= len / FEW_OF_LIST;
+            return if is_few { only(Some(Part::Nothing)) } else { None };
+        }
+        Edit::Move | Edit::MoveSeveral | Edit::MoveLast => {
+            let has_sides = !matches!(command.edit, Edit::MoveLast);
             let (from, to) =
                 if has_sides { (side(&args[3])?, side(&args[4])?) } else { (End::Back, End::Front) };
             match (args[1] == args[2], at) {
                 (false, 1) => smallvec![(from, command.inspect.part_used?(args, 1).ends)],
                 (false, _) => smallvec![(to, 0)],
-                // With an invalid timeout or option nothing would move.
-                (true, _) if may_block || has_options => return None,
+                // With an invalid timeout nothing would move.
+                (true, _) if may_block => return None,
                 (true, 1) => smallvec![(from, 1), (to, 0)],
                 (true, _) => SmallVec::new(),
             }
