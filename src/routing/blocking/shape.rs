@@ -17,7 +17,7 @@ pub(super) enum Shape {
     Read,
     /// As a distributed transaction, once its source has an element.
     Move,
-    /// As a distributed transaction, as its streams share a budget. Once it waits, on the first stream that has entries.
+    /// As a distributed transaction, as its streams share a budget.
     Budgeted,
     /// As a distributed transaction. Invalid requests go this way too, so that the command itself reports the error.
     Whole,

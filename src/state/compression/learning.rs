@@ -174,6 +174,7 @@ impl Learning {
         match (self.cause, gain) {
             (Cause::First, Some(_)) => {}
             (Cause::Alarm, Some(_)) => {
+                // Only the routine attempt comes sooner for a new kind, as its first samples were mixed with the old one.
                 self.routines = self.routines.min(self.alarms);
                 self.alarms += 1;
             }

@@ -223,7 +223,7 @@ impl Record {
         self.ejected.values().filter_map(|absence| absence.from).min()
     }
 
-    /// Gives up the server that has been away for longest, which must not cost the others their return. These forget the keys from
+    /// Gives up the server that has been away for longest, which must not cost the others their return. The others forget the keys from
     /// before their ejection, as the operator now has to flush the pool.
     fn give_up_oldest(&mut self) {
         let remembered = self.ejected.values().filter(|absence| absence.from.is_some());

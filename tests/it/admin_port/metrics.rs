@@ -111,7 +111,12 @@ fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
     );
     assert_eq!(http.get("/api/cluster").json()["gateways"][0]["address"], gateway.resp_addr().to_string());
 
-    let files = ["conf/prometheus-alerts.yml", "conf/grafana-dashboard.json", "docs/monitor.md", "tests/it/admin_port/promised_metrics.txt"];
+    let files = [
+        "conf/prometheus-alerts.yml",
+        "conf/grafana-dashboard.json",
+        "docs/monitor.md",
+        "tests/it/admin_port/promised_metrics.txt",
+    ];
     let named = names(&files.map(|file| fs::read_to_string(path(file)).expect(file)).join("\n"));
     assert!(named.len() > 50);
     let scrape = || [&http, &of_import, &of_warming].map(|http| http.get("/metrics").body);

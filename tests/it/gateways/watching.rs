@@ -131,7 +131,7 @@ mod long {
 
     #[test]
     fn a_gateway_that_was_away_for_long_is_monitored_again_and_follows_a_flush_of_scripts() {
-        let cluster = Cluster::start(1);
+        let cluster = Cluster::start(3);
         let (gateway, node) = (gateway(&cluster, &[]), &cluster.nodes[0]);
         let (mut client, mut admin, mut monitor) = (gateway.connect(), node.connect(), node.connect());
         let digest = text(&client.line("SCRIPT LOAD return(1)").expect("a reply"));
