@@ -40,7 +40,16 @@ internal sealed class Sorted
 {
     public IComparer<int> Comparer { get; } = Comparer<int>.Default;
 
-    public int Count { get; set; }
+    public int Count { get; private set; }
+
+    public static Sorted Of(int count) => new() { Count = count };
+}
+
+internal sealed record Document(string[] Words)
+{
+    public HashSet<string> Index { get; } = new(Words, StringComparer.OrdinalIgnoreCase);
+
+    public object Label { get; } = "text";
 }
 
 /// <summary>Nothing can set its field from JSON.</summary>
@@ -100,7 +109,8 @@ internal static class HybridTests
         var basket = new Basket { Items = { 1, 2 }, Size = new(3, "cm") };
         foreach (var (cache, loaded) in new[] { (f.Hybrid(0), basket), (f.Hybrid(1), new Basket()) })
             That(await cache.Load("basket", loaded) is { Items: [1, 2], Size: { Width: 3, Area: 9, Unit: "cm" } });
-        Equal(7, (await f.Hybrid().Load("sorted", new Sorted { Count = 7 })).Count);
+        Equal(7, (await f.Hybrid().Load("sorted", Sorted.Of(7))).Count);
+        That(await f.Hybrid().Load("document", new Document(["net"])) is { Label: "text" } document && document.Index.Contains("NET"));
     }
 
     public static async Task ATypeThatJsonChangesIsNamed(Fixture f)

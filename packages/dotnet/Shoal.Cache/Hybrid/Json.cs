@@ -1,6 +1,8 @@
 using System.Buffers;
+using System.Collections;
 using System.Reflection;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
 using Microsoft.Extensions.Caching.Hybrid;
 using Microsoft.Extensions.Logging;
@@ -14,6 +16,7 @@ internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions
     private const int CheckedValues = 16;
 
     private int _checked;
+    private int _warnings;
 
     public T Deserialize(ReadOnlySequence<byte> source)
     {
@@ -24,25 +27,30 @@ internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions
         }
         catch (Exception error) when (error is NotSupportedException or InvalidOperationException)
         {
-            // A read-only member may have a type that cannot be created, such as an interface.
-            return JsonSerializer.Deserialize<T>(text, plain)!;
+            // A read-only member may have a type that cannot be created.
+            var value = JsonSerializer.Deserialize<T>(text, plain)!;
+            Warn();
+            return value;
         }
     }
 
     public void Serialize(T value, IBufferWriter<byte> target)
     {
         var text = JsonSerializer.SerializeToUtf8Bytes(value, plain);
-        if (_checked < CheckedValues && Interlocked.Increment(ref _checked) <= CheckedValues)
-            Check(text);
+        if (_checked < CheckedValues)
+        {
+            if (!JsonSerializer.SerializeToUtf8Bytes(Deserialize(new(text)), plain).SequenceEqual(text))
+                Warn();
+            // A type that cannot be read at all goes on failing here.
+            Interlocked.Increment(ref _checked);
+        }
         target.Write(text);
     }
 
-    private void Check(byte[] text)
+    private void Warn()
     {
-        if (JsonSerializer.SerializeToUtf8Bytes(Deserialize(new(text)), plain).SequenceEqual(text))
-            return;
-        _checked = CheckedValues;
-        logger.ChangedByJson(typeof(T));
+        if (Interlocked.Exchange(ref _warnings, 1) == 0)
+            logger.ChangedByJson(typeof(T));
     }
 }
 
@@ -60,10 +68,25 @@ internal static class ReadOnlyMembers
 
     private static void AddSetters(JsonTypeInfo type)
     {
-        // A member that is ignored has no getter either.
-        foreach (var member in type.Properties.Where(member => member is { Get: not null, Set: null, AssociatedParameter: null }))
-            member.Set = SetterOf(member.AttributeProvider);
+        foreach (var member in type.Properties)
+        {
+            // A member that is ignored has no getter either.
+            if (member is not { Get: { } get, Set: null, AssociatedParameter: null } || IsAbstract(member.PropertyType))
+                continue;
+            if (SetterOf(member.AttributeProvider) is not { } set)
+                continue;
+            string JsonOf(object? value) => JsonSerializer.Serialize(value, member.PropertyType, type.Options);
+            member.Set = (owner, value) =>
+            {
+                // What the constructor has made may have more than JSON tells, such as the comparer of a set.
+                if (get(owner) is not { } present || member.PropertyType.IsValueType || JsonOf(present) != JsonOf(value))
+                    set(owner, value);
+            };
+        }
     }
+
+    private static bool IsAbstract(Type type) =>
+        type.IsAbstract && !type.IsAssignableTo(typeof(IEnumerable)) && !type.IsDefined(typeof(JsonAttribute), inherit: false);
 
     private static Action<object, object?>? SetterOf(ICustomAttributeProvider? member) => member switch
     {
