@@ -53,9 +53,11 @@ def test_add_and_incr_are_atomic(cache, other, raw, pool):
 
 
 @pytest.mark.parametrize("serializer", [json, pickle])
-def test_incr_is_one_command(open_cache, serializer, monkeypatch):
+def test_incr_is_one_command(open_cache, serializer, raw, monkeypatch):
     cache = open_cache(serializer=serializer)
-    cache.set("n", -1)
+    cache.set("n", -2)
+    assert serializer.loads(raw.get("c:n")) == -2
+    cache.incr("n")
     request = Mock(wraps=cache._cluster.request)
     monkeypatch.setattr(cache._cluster, "request", request)
     assert [cache.incr("n"), cache.incr("n", 300)] == [0, 300]
@@ -66,14 +68,12 @@ def test_incr_is_one_command(open_cache, serializer, monkeypatch):
 
 
 @pytest.mark.parametrize("serializer", [json, pickle, marshal])
-def test_incr_takes_any_number(open_cache, serializer, raw):
+def test_incr_takes_any_number(open_cache, serializer):
     cache = open_cache(serializer=serializer)
     for value, delta in [(2**63 - 1, 1), (2**63, -1), (1, 2**70), (0.5, 1), (1, 0.5), (True, 1), (49, 1)]:
         cache.set("n", value)
         assert type(cache.get("n")) is type(value)
         assert cache.incr("n", delta) == cache.get("n") == value + delta
-    raw.set("c:n", serializer.dumps(7))
-    assert [cache.incr("n"), cache.incr("n")] == [8, 9]
     with loading(cache, "slow", 1), pytest.raises(KeyError):
         cache.incr("slow")
 

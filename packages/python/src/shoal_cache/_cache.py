@@ -101,18 +101,18 @@ class Cache:
     def incr(self, key: str, delta: int = 1) -> int:
         """Adds to a number atomically, and keeps its lifetime and tags. Raises KeyError if it is missing."""
         full_key = self._full_key(key)
-        if self._codec.is_decimal(delta):
-            try:
-                [counted] = self._write([full_key], ["ITEM.INCR", full_key, delta], repeatable=False)
-            except Error as error:
-                # A plain refusal has changed nothing: the value is a float, say, or the sum has over 64 bits.
-                if type(error) is not Error:
-                    raise
-            else:
-                if counted is None:
-                    raise KeyError(key)
-                return int(counted)
         while True:
+            if self._codec.is_decimal(delta):
+                try:
+                    [counted] = self._write([full_key], ["ITEM.INCR", full_key, delta], repeatable=False)
+                except Error as error:
+                    # A plain refusal has changed nothing. The value is a float, say, or still a pickle.
+                    if type(error) is not Error:
+                        raise
+                else:
+                    if counted is None:
+                        raise KeyError(key)
+                    return int(counted)
             [item] = self._cluster.request(["ITEM.GET", full_key])
             data, version = item or (None, 0)
             value = self._codec.decode(data)
@@ -120,7 +120,7 @@ class Cache:
                 raise KeyError(key)
             total: int = value + delta
             with suppress(Conflict):
-                store: Command = ["ITEM.SET", full_key, version, self._codec.encode(total)]
+                store: Command = ["ITEM.SET", full_key, version, self._codec.encode_counter(total)]
                 self._write([full_key], store, repeatable=False)
                 return total
 

@@ -36,9 +36,6 @@ class Codec:
         self.serializer = serializer
 
     def encode(self, value: object) -> bytes:
-        # The server can add only to decimal digits. No pickle looks like those.
-        if self.serializer is pickle and type(value) is int and value in _SERVERS_INTEGERS:
-            return b"%d" % value
         data = self.serializer.dumps(value)
         if isinstance(data, str):
             return data.encode()
@@ -46,14 +43,23 @@ class Codec:
             raise ValueError(f"a serialized value must not begin with {PLACEHOLDER!r}")
         return data
 
+    def encode_counter(self, number: object) -> bytes:
+        """As `encode`, but a pickle of an integer becomes digits, to which the server can add.
+
+        Other integers stay pickles, which workers with an earlier version of this package can read.
+        """
+        if self.serializer is pickle and type(number) is int and number in _SERVERS_INTEGERS:
+            return b"%d" % number
+        return self.encode(number)
+
     def loads(self, data: bytes) -> Any:
         if self.serializer is pickle and data.removeprefix(b"-").isdigit():
             return int(data)
         return self.serializer.loads(data)
 
     def is_decimal(self, number: object) -> bool:
-        """Whether `number` is an integer that is stored as the server's commands write it."""
-        return type(number) is int and self.encode(number) == b"%d" % number
+        """Whether `number` is an integer that a counter stores as the server's commands write it."""
+        return type(number) is int and self.encode_counter(number) == b"%d" % number
 
     def decode(self, data: bytes | None) -> Any:
         """The value, or MISSING. Unreadable data is a miss, so that a deployment may change its classes."""

@@ -19,6 +19,8 @@ from contextvars import ContextVar
 from ._claim import Claim
 
 _POLL_INTERVAL_S = 0.05
+# After so many leaders have failed, a caller runs its own loader. Taking turns would add up their timeouts.
+_MAX_FAILURES = 2
 
 
 class _Flight:
@@ -51,7 +53,8 @@ class Flights:
     def compute(self, key: bytes, claim: Claim, load: Callable[[], bytes]) -> bytes:
         deadline = time.monotonic() + claim.wait_s
         has_waited = False
-        while _left(deadline) and not self._is_nested(key):
+        failures = 0
+        while _left(deadline) and failures < _MAX_FAILURES and not self._is_nested(key):
             flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
@@ -65,12 +68,14 @@ class Flights:
             if data is not None and has_waited:
                 return data
             has_waited = True
+            failures += flight.error is not None
         return load()
 
     async def acompute(self, key: bytes, claim: Claim, load: Callable[[], Awaitable[bytes]]) -> bytes:
         deadline = time.monotonic() + claim.wait_s
         has_waited = False
-        while _left(deadline) and not self._is_nested(key):
+        failures = 0
+        while _left(deadline) and failures < _MAX_FAILURES and not self._is_nested(key):
             flight, is_leader = self._join(key, claim.term_s)
             if is_leader:
                 with self._leading(key, flight), closing(claim):
@@ -86,6 +91,7 @@ class Flights:
             if data is not None and has_waited:
                 return data
             has_waited = True
+            failures += flight.error is not None
         return await load()
 
     def _is_nested(self, key: bytes) -> bool:

@@ -103,6 +103,7 @@ class Near:
     def end_outage(self) -> None:
         """Drops what was computed in an outage, as the cluster answers again."""
         with self._lock:
+            self._loaders.clear()
             self._set_outage(False)
 
     def lose_tracking(self) -> None:
