@@ -16,7 +16,7 @@ use crate::engine::table::{self, facts::Fact};
 use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
-use crate::state::stats::hot_keys::{Answer, Order};
+use crate::state::stats::hot_keys::{Answer, HotKeysAction};
 use crate::transport::data::{NOT_UNDERSTOOD, kind, link};
 use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
@@ -38,7 +38,7 @@ enum Question {
     /// Answered by the reply to a command, which runs with the rights of `user`, or with all.
     Command { args: Vec<Vec<u8>>, db: usize, is_resp3: bool, user: Option<Vec<u8>> },
     /// Answered by an [`Answer`].
-    HotKeys(Order),
+    HotKeys(HotKeysAction),
     /// From a gateway: ask all other gateways this encoded question, and pass on their answers.
     Gateways(Vec<u8>),
     /// To a gateway: the lines of MONITOR since the watcher with this number has last asked.
@@ -153,11 +153,11 @@ async fn run_everywhere(worker: &Rc<Worker>, waiter: &Waiter, args: &OwnedArgs, 
 }
 
 /// Gives all nodes an `order` of HOTKEYS, and writes the reply.
-async fn order_everywhere(worker: &Rc<Worker>, order: Order, own: &str, out: &mut Output) {
+async fn order_everywhere(worker: &Rc<Worker>, order: HotKeysAction, own: &str, out: &mut Output) {
     let decode =
         |answer: &Result<Vec<u8>, Silence>| postcard::from_bytes::<Answer>(answer.as_ref().ok()?).ok();
     if let Some(refusal) = hot_keys::refusal_while_active(&order) {
-        let answers = ask_all(worker, Question::HotKeys(Order::Check), own, true).await;
+        let answers = ask_all(worker, Question::HotKeys(HotKeysAction::Check), own, true).await;
         if answers.iter().filter_map(|(_, answer)| decode(answer)).any(|answer| answer.was_active) {
             return out.error(refusal.text());
         }

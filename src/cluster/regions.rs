@@ -54,7 +54,7 @@ pub(crate) struct Regions {
 
 /// A step, and the partitions that it concerns.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct RegionChange {
     pub(crate) before: Regions,
     pub(crate) after: Regions,
     pub(crate) db: usize,
@@ -199,7 +199,7 @@ impl Regions {
     }
 
     /// The step that moves the keys of `region` for the slots of `width` partitions.
-    pub(crate) fn step(&self, region: &Region, width: u16, random: u64) -> Step {
+    pub(crate) fn step(&self, region: &Region, width: u16, random: u64) -> RegionChange {
         let mut after = self.clone();
         let mut next = region.clone();
         next.moved =
@@ -221,7 +221,7 @@ impl Regions {
             after.stamps[usize::from(*partition)] = after.version;
         }
         let sources = if region.is_ending { VecSet::from([region.home()]) } else { away };
-        Step { before: self.clone(), after, db: region.db, sources, concerned }
+        RegionChange { before: self.clone(), after, db: region.db, sources, concerned }
     }
 }
 

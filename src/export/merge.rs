@@ -8,7 +8,7 @@
 //! oldest mark, so it advances even if a partition is never without prepared changes.
 
 use super::changes::Steps;
-use super::order::{Order, Ticket};
+use super::order::{FeedOrder, Ticket};
 use super::script::{Script, Translated};
 use super::stream::Stream;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
@@ -44,7 +44,7 @@ pub(super) struct Merge {
     prepared: HashMap<(u8, u64), Part>,
     prepared_bytes: usize,
     open: HashMap<u64, Transaction>,
-    order: Order,
+    order: FeedOrder,
     takes_until_search: usize,
     pub(super) stream: Stream,
     as_of_ns: u64,
@@ -59,7 +59,7 @@ impl Merge {
             prepared: HashMap::new(),
             prepared_bytes: 0,
             open: HashMap::new(),
-            order: Order::new(),
+            order: FeedOrder::new(),
             takes_until_search: 0,
             stream: Stream::default(),
             as_of_ns,

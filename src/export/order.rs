@@ -47,7 +47,7 @@ pub(super) struct Request {
     bytes: usize,
 }
 
-pub(super) struct Order {
+pub(super) struct FeedOrder {
     requests: HashMap<Ticket, Request>,
     /// By partition.
     users: Vec<HashMap<Resource, Users>>,
@@ -57,10 +57,10 @@ pub(super) struct Order {
     pub(super) bytes: usize,
 }
 
-impl Order {
-    pub(super) fn new() -> Order {
+impl FeedOrder {
+    pub(super) fn new() -> FeedOrder {
         let users = (0..PARTITIONS).map(|_| HashMap::new()).collect();
-        Order { requests: HashMap::new(), users, ready: VecDeque::new(), last: 0, bytes: 0 }
+        FeedOrder { requests: HashMap::new(), users, ready: VecDeque::new(), last: 0, bytes: 0 }
     }
 
     /// How many requests wait.

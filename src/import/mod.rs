@@ -34,7 +34,7 @@ use crate::cluster::metadata::Settings;
 use crate::connection::{Batches, open_internal};
 use crate::engine::client;
 use crate::persistence::following;
-use crate::state::import::{Data, Order, Plan, Progress, Record, new_importer};
+use crate::state::import::{Data, ImportRequest, Plan, Progress, Record, new_importer};
 use crate::state::{State, unix_ms};
 use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
@@ -220,7 +220,7 @@ async fn agree(worker: &Rc<Worker>, changes: Settings) -> Result<(), String> {
 
 async fn take_orders(worker: Rc<Worker>) {
     loop {
-        for Order { source, waiter } in worker.state.import.orders.receive().await {
+        for ImportRequest { source, waiter } in worker.state.import.orders.receive().await {
             let worker = Rc::clone(&worker);
             spawn_local(async move {
                 let outcome = match source {

@@ -6,7 +6,7 @@ use super::Server;
 use super::child::{Access, Child, Role, Seat};
 use super::lone::{self, random_word};
 use super::options::Options;
-use super::protocol::{NodeStatus, Order, Status};
+use super::protocol::{Instruction, NodeStatus, Status};
 use crate::config::{Config, id};
 use crate::error::Error;
 use crate::os;
@@ -223,25 +223,25 @@ impl Server for Cluster<'_> {
         Status::new(self.members.iter().map(of_member).collect(), self.socket.clone())
     }
 
-    async fn obey(&mut self, order: Order) -> Result<(), Error> {
+    async fn obey(&mut self, order: Instruction) -> Result<(), Error> {
         self.reap().await;
         match order {
-            Order::Kill(index) => {
+            Instruction::Kill(index) => {
                 self.running(index)?.kill();
                 self.members[index].child = None;
                 Ok(())
             }
-            Order::Stop(index) => {
+            Instruction::Stop(index) => {
                 let child = self.running(index)?;
                 child.quit();
                 child.wait().await
             }
-            Order::Start(index) => {
+            Instruction::Start(index) => {
                 self.restart(index).await?;
                 self.settle().await
             }
-            Order::Check { .. } => self.settle().await,
-            Order::Advance { .. } => Err(Error::Failed(crate::state::time::NOT_ALONE.into())),
+            Instruction::Check { .. } => self.settle().await,
+            Instruction::Advance { .. } => Err(Error::Failed(crate::state::time::NOT_ALONE.into())),
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Server;
 use super::child::{Access, Child, Role};
 use super::options::Options;
-use super::protocol::{Order, Status};
+use super::protocol::{Instruction, Status};
 use super::shared::{
     HOLDERS, LockFile, SERVING, STARTING, STATUS, WATCH_INTERVAL, open_private, read_status,
 };
@@ -82,7 +82,7 @@ impl Server for Holder<'_> {
         self.status.clone()
     }
 
-    async fn obey(&mut self, _: Order) -> Result<(), Error> {
+    async fn obey(&mut self, _: Instruction) -> Result<(), Error> {
         Err(Error::Failed("a shared server takes no orders, as other programs use it too".into()))
     }
 

@@ -2,7 +2,7 @@
 
 use super::Server;
 use super::child::{Access, Seat};
-use super::protocol::{NodeStatus, Order, Status};
+use super::protocol::{Instruction, NodeStatus, Status};
 use crate::cluster::consensus;
 use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
@@ -110,11 +110,11 @@ impl Server for Lone {
         Status::new(vec![NodeStatus { url: url.unwrap_or_default(), pid: Some(std::process::id()) }], socket)
     }
 
-    async fn obey(&mut self, order: Order) -> Result<(), Error> {
+    async fn obey(&mut self, order: Instruction) -> Result<(), Error> {
         let outcome = match order {
-            Order::Advance { ms } => self.node.state().advance_time(ms).map_err(String::from),
-            Order::Check { running } => check_settled(self.node.state(), running),
-            Order::Kill(_) | Order::Stop(_) | Order::Start(_) => {
+            Instruction::Advance { ms } => self.node.state().advance_time(ms).map_err(String::from),
+            Instruction::Check { running } => check_settled(self.node.state(), running),
+            Instruction::Kill(_) | Instruction::Stop(_) | Instruction::Start(_) => {
                 Err("kill, stop and start need --nodes".into())
             }
         };

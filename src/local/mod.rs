@@ -22,7 +22,7 @@ use cluster::Cluster;
 use holder::Holder;
 use lone::Lone;
 use options::Options;
-use protocol::{Answer, Lines, Order, Status};
+use protocol::{Answer, Instruction, Lines, Status};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -33,7 +33,7 @@ trait Server {
     fn status(&self) -> Status;
 
     /// Carries out an `order` of the parent. The server goes on after an error.
-    async fn obey(&mut self, order: Order) -> Result<(), Error>;
+    async fn obey(&mut self, order: Instruction) -> Result<(), Error>;
 
     /// Ready if it ends by itself, as by SHUTDOWN. This may be cancelled.
     async fn ended(&mut self) -> Result<(), Error>;

@@ -17,7 +17,7 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(super) const QUIT: &str = "quit";
 
 #[derive(Clone, Copy)]
-pub(super) enum Order {
+pub(super) enum Instruction {
     Advance {
         ms: u64,
     },
@@ -30,18 +30,18 @@ pub(super) enum Order {
     },
 }
 
-impl FromStr for Order {
+impl FromStr for Instruction {
     type Err = Error;
 
-    fn from_str(line: &str) -> Result<Order, Error> {
+    fn from_str(line: &str) -> Result<Instruction, Error> {
         let (verb, operand) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let operand = operand.trim();
         let order = match &*verb.to_ascii_lowercase() {
-            "advance" => operand.parse().map(|ms| Order::Advance { ms }),
-            "kill" => operand.parse().map(Order::Kill),
-            "stop" => operand.parse().map(Order::Stop),
-            "start" => operand.parse().map(Order::Start),
-            "check" => operand.parse().map(|running| Order::Check { running }),
+            "advance" => operand.parse().map(|ms| Instruction::Advance { ms }),
+            "kill" => operand.parse().map(Instruction::Kill),
+            "stop" => operand.parse().map(Instruction::Stop),
+            "start" => operand.parse().map(Instruction::Start),
+            "check" => operand.parse().map(|running| Instruction::Check { running }),
             _ => {
                 return Err(Error::Failed(format!(
                     "'{verb:.40}' is none of advance, kill, stop, start and quit"

@@ -16,7 +16,7 @@ use crate::config::{ClientClass, id};
 use crate::state::export::Positions;
 use crate::state::export::standby::Offer;
 use crate::state::replication::restored;
-use crate::state::snapshots::{Ask, Condition, Order, Purpose, SnapshotError, Turn, has_rules};
+use crate::state::snapshots::{Ask, Condition, Inquiry, Purpose, SnapshotError, Turn, has_rules};
 use crate::state::{State, saved, unix_ms};
 use crate::store::rdb::file::Version;
 use crate::transport::data::NOT_UNDERSTOOD;
@@ -102,7 +102,7 @@ fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Resu
 struct Session<'a> {
     state: &'a State,
     number: u64,
-    orders: Receiver<Order>,
+    orders: Receiver<Inquiry>,
 }
 
 impl Drop for Session<'_> {
@@ -114,7 +114,7 @@ impl Drop for Session<'_> {
 
 impl<'a> Session<'a> {
     /// The next question; `None` if the session is over. It is, too, once it `is_over`.
-    fn next(&self, is_over: &dyn Fn() -> bool) -> Option<Order> {
+    fn next(&self, is_over: &dyn Fn() -> bool) -> Option<Inquiry> {
         let mut began = Instant::now();
         while began.elapsed() < SILENCE_TIMEOUT && !self.state.is_stopping() && !is_over() {
             match self.orders.recv_timeout(POLL_INTERVAL) {

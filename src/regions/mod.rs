@@ -16,7 +16,7 @@ use crate::state::State;
 use crate::state::cluster::AdminProposal;
 use crate::state::keyspace::partition::{PartitionSet, Unsharded};
 use crate::state::keyspace::resharding::UNSERVED;
-use crate::state::regions::{Listed, Order};
+use crate::state::regions::{Listed, RegionRequest};
 use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, ask, join_all, within};
@@ -39,14 +39,14 @@ pub(crate) async fn keep(net: Net) {
             let task_net = Rc::clone(&net);
             net.spawn(Box::pin(async move {
                 match order {
-                    Order::Add(db, prefix, done) => done(add(&task_net, db, &prefix).await),
-                    Order::Remove(db, prefix, done) => done(remove(&task_net, db, &prefix).await),
-                    Order::List(done) => done(Ok(list(&task_net).await)),
-                    Order::ReleaseFlushes(revision) => flushes::release(&task_net, revision).await,
-                    Order::Count(db, prefix, done) => {
+                    RegionRequest::Add(db, prefix, done) => done(add(&task_net, db, &prefix).await),
+                    RegionRequest::Remove(db, prefix, done) => done(remove(&task_net, db, &prefix).await),
+                    RegionRequest::List(done) => done(Ok(list(&task_net).await)),
+                    RegionRequest::ReleaseFlushes(revision) => flushes::release(&task_net, revision).await,
+                    RegionRequest::Count(db, prefix, done) => {
                         done(Ok(automatic::count_requests(&task_net, db, &prefix).await))
                     }
-                    Order::Try(db, prefix) => automatic::try_out(&task_net, db, &prefix).await,
+                    RegionRequest::Try(db, prefix) => automatic::try_out(&task_net, db, &prefix).await,
                 }
             }));
         }

@@ -5,7 +5,7 @@
 
 use super::{describe, flushes, may_move, propose};
 use crate::cluster::metadata::PARTITIONS;
-use crate::cluster::regions::{Region, Regions, Step};
+use crate::cluster::regions::{Region, RegionChange, Regions};
 use crate::transaction::{Failure, Net, Refiled, refile, within};
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub(super) async fn run(net: Net) {
 }
 
 /// Proposes `step`, and moves its keys. After `None`, the caller's next round refiles all partitions if the table has changed.
-async fn take(net: &Net, step: &Step) -> Option<Refiled> {
+async fn take(net: &Net, step: &RegionChange) -> Option<Refiled> {
     if propose(net, &step.after).await != Ok(true) {
         return None;
     }

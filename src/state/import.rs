@@ -158,7 +158,7 @@ pub(crate) struct Login {
 }
 
 /// A REPLICAOF request.
-pub(crate) struct Order {
+pub(crate) struct ImportRequest {
     /// The host and port to follow; `None` to cut over.
     pub(crate) source: Option<(String, u16)>,
     /// The request, if it waits for the outcome.
@@ -176,7 +176,7 @@ pub(crate) struct Import {
     switches: Switches,
     /// Grows when the plan changes.
     pub(crate) changes: EventCount,
-    pub(crate) orders: Mailbox<Order>,
+    pub(crate) orders: Mailbox<ImportRequest>,
     /// The latest report of the importer, and when it came, in ns.
     progress: Mutex<(Progress, u64)>,
     /// Until when that report shows the link to be up, in ns; 0 if it is down.

@@ -44,7 +44,7 @@ const SCAN_PAUSE_NS: u64 = 10_000_000_000;
 pub(crate) type Done<T> = Box<dyn FnOnce(Result<T, String>) + Send>;
 
 /// A request to the task that manages regions.
-pub(crate) enum Order {
+pub(crate) enum RegionRequest {
     /// Create a manual region with this database and prefix.
     Add(usize, Vec<u8>, Done<()>),
     /// Dissolve the region with this database and prefix.
@@ -74,7 +74,7 @@ pub(crate) struct Listed {
 /// A node's state for managing regions: queued orders, what moves have to wait for, and the tallies of prefixes.
 #[derive(Default)]
 pub(crate) struct RegionState {
-    pub(crate) orders: Mailbox<Order>,
+    pub(crate) orders: Mailbox<RegionRequest>,
     pub(crate) flushes: Flushes,
     /// The tasks of this process that have the turn for a change of databases, or ask for it (`regions/turn.rs`).
     pub(crate) tasks: Mutex<Vec<u64>>,
@@ -187,7 +187,7 @@ impl RegionState {
     /// Holds new flushes back until the table with this `revision` is replaced. Returns whether a step may follow.
     pub(crate) fn hold_flushes(&self, revision: u64) -> bool {
         if self.flushes.hold(revision) {
-            self.orders.send(Order::ReleaseFlushes(revision));
+            self.orders.send(RegionRequest::ReleaseFlushes(revision));
         }
         self.flushes.allow_step(revision)
     }
@@ -252,7 +252,7 @@ impl RegionState {
             tally.keys = 0;
             tally.recurring = 0;
             tally.trials += 1;
-            self.orders.send(Order::Try(db, prefix.into_vec()));
+            self.orders.send(RegionRequest::Try(db, prefix.into_vec()));
         }
     }
 

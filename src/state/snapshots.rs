@@ -170,7 +170,7 @@ impl From<SnapshotError> for String {
 }
 
 /// A question to the thread that takes a snapshot, and what to do with its answer.
-pub(crate) type Order = (Ask, Box<dyn FnOnce(Result<Bytes, SnapshotError>) + Send>);
+pub(crate) type Inquiry = (Ask, Box<dyn FnOnce(Result<Bytes, SnapshotError>) + Send>);
 
 /// What to do once the cluster has saved, or has failed to.
 pub(crate) type Request = Box<dyn FnOnce(Result<(), String>) + Send>;
@@ -225,7 +225,7 @@ pub(crate) struct Snapshots {
     /// Turns to start the thread of a session.
     pub(crate) openings: Turns<()>,
     /// The threads that take snapshots, by the numbers that their coordinators gave them.
-    pub(crate) sessions: Mutex<HashMap<u64, Sender<Order>>>,
+    pub(crate) sessions: Mutex<HashMap<u64, Sender<Inquiry>>>,
     /// The bytes that writes have encoded for the snapshot and that wait for the disk, and at how many writes wait, too.
     pub(crate) backlog: Arc<AtomicUsize>,
     pub(crate) max_backlog: AtomicUsize,

@@ -47,7 +47,7 @@ impl Keyed for Box<[u8]> {
 /// The memory accesses of a lookup in a [`Table`], in order. Each address is found in the data of the
 /// previous step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum LookupStage {
     /// The table itself.
     Table,
     /// The segment's header.
@@ -302,12 +302,12 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Prefetches the data of one `step` of the lookup of hash `h`. The previous steps must have completed.
-    pub fn approach(&self, step: Step, h: u32) {
+    pub fn approach(&self, step: LookupStage, h: u32) {
         match step {
-            Step::Table => prefetch(std::ptr::from_ref(self).cast()),
-            Step::Segment => prefetch(self.segments.as_ptr().wrapping_add(self.segment_of(h)).cast()),
-            Step::Place => self.prefetch(h),
-            Step::Item => {
+            LookupStage::Table => prefetch(std::ptr::from_ref(self).cast()),
+            LookupStage::Segment => prefetch(self.segments.as_ptr().wrapping_add(self.segment_of(h)).cast()),
+            LookupStage::Place => self.prefetch(h),
+            LookupStage::Item => {
                 if let Some(item) = self.at(self.likely(h)) {
                     item.prefetch();
                 }

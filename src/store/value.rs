@@ -2,7 +2,7 @@
 
 use super::defrag::{Mover, Position};
 use super::prefetch::prefetch_lines;
-use super::table::Step;
+use super::table::LookupStage;
 use super::types::bloom::Bloom;
 use super::types::hash::Hash;
 use super::types::intset::IntSet;
@@ -89,7 +89,7 @@ impl Object {
 
     /// Prefetches the data of one `step` of the lookup of the element with hash `h`, or on the way to the end of a
     /// stream; returns false if there are no such steps.
-    pub fn approach(&self, step: Step, h: u32) -> bool {
+    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
         match self {
             Object::Hash(hash) => hash.approach(step, h),
             Object::Set(set) => set.approach(step, h),

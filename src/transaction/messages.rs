@@ -14,7 +14,7 @@ use crate::engine::table::spec;
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::{Partition, PartitionSet, Sharding};
-use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, Step, bytes_of, use_of};
+use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, ReleasedRequest, bytes_of, use_of};
 use crate::state::pubsub::outbox::Targets;
 use crate::state::transaction::{
     Announcement, Ballot, Event, Mode, PartitionChange, TransactionId, fingerprint,
@@ -35,7 +35,7 @@ pub(super) fn has_boundaries(state: &State) -> bool {
 /// What an attempt has for subscribers, at its coordinator.
 #[derive(Default)]
 pub(super) struct Messages {
-    /// The uses of keys, for [`Step::keys`]; `None` if no events are heard.
+    /// The uses of keys, for [`ReleasedRequest::keys`]; `None` if no events are heard.
     pub keys: Option<Vec<u64>>,
     /// The length of `keys` before the last command.
     keys_before_command: usize,
@@ -150,7 +150,7 @@ impl Attempt {
             .conditions
             .messages
             .get_or_insert_default()
-            .add_distributed(Step { holds, keys, messages: published }, &targets);
+            .add_distributed(ReleasedRequest { holds, keys, messages: published }, &targets);
     }
 }
 

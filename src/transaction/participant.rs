@@ -33,7 +33,7 @@ use crate::process::until_due_at;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
 use crate::state::pubsub::census::{Census, Query};
-use crate::state::regions::Order;
+use crate::state::regions::RegionRequest;
 use crate::state::replication::{Haste, Waits};
 use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
@@ -77,7 +77,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Census(queries) => census(state, &queries),
         Ask::Trial(db, prefix) => {
             let (done, counted) = tokio::sync::oneshot::channel();
-            state.regions.orders.send(Order::Count(
+            state.regions.orders.send(RegionRequest::Count(
                 db,
                 prefix,
                 Box::new(|requests| drop(done.send(requests))),

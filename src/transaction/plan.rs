@@ -40,7 +40,7 @@ pub(super) struct Plan<'r> {
 }
 
 /// How a request on contended keys runs in its turn.
-pub(super) struct Order {
+pub(super) struct InTurn {
     pub locks: Locks,
     /// The partition to which it is delegated; `None` if each partition runs its own commands.
     pub decider: Option<u8>,
@@ -161,7 +161,7 @@ impl<'r> Plan<'r> {
     }
 
     /// How to order the `request`; `None` if it has no hot key, or cannot be ordered.
-    pub(super) fn order(&self, state: &State, request: &Distributed) -> Option<Order> {
+    pub(super) fn order(&self, state: &State, request: &Distributed) -> Option<InTurn> {
         let hot = self.hot_keys(state);
         let is_large = self.args > MAX_ORDERED_ARGS || self.bytes > MAX_ORDERED_BYTES;
         if hot.is_empty() || is_large || self.has_unnamed {
@@ -188,7 +188,7 @@ impl<'r> Plan<'r> {
             };
             Use { mode, ..lock }
         };
-        Some(Order {
+        Some(InTurn {
             locks: self.commands.iter().map(with_ordered_mode).chain(self.watched.iter()).collect(),
             decider,
         })

@@ -1,6 +1,6 @@
 //! Proxy mode: has the servers of a database answer a connection's requests.
 //!
-//! Each request becomes a [`Step`]. Most steps send what they need at once, so that a whole pipeline takes one round
+//! Each request becomes a [`ReplySource`]. Most steps send what they need at once, so that a whole pipeline takes one round
 //! trip. A step that needs several runs alone, between those before and after it.
 //!
 //! Invariant: every request gets one reply, at its place in the output.
@@ -87,7 +87,7 @@ impl From<CmdError> for Fault {
 type Finish<'a> = Box<dyn FnOnce(&Exchange, &mut Output) -> Result<(), Fault> + 'a>;
 
 /// How a request gets its reply.
-enum Step<'a> {
+enum ReplySource<'a> {
     /// It is the one with this number in the exchange.
     Relay(usize, Effect),
     /// It is written once the exchange is finished.
@@ -98,13 +98,13 @@ enum Step<'a> {
     OnClient,
 }
 
-impl<'a> Step<'a> {
-    fn then(finish: impl FnOnce(&Exchange, &mut Output) -> Result<(), Fault> + 'a) -> Step<'a> {
-        Step::Then(Box::new(finish))
+impl<'a> ReplySource<'a> {
+    fn then(finish: impl FnOnce(&Exchange, &mut Output) -> Result<(), Fault> + 'a) -> ReplySource<'a> {
+        ReplySource::Then(Box::new(finish))
     }
 
-    fn alone(work: impl Future<Output = Result<Vec<u8>, Fault>> + 'a) -> Step<'a> {
-        Step::Alone(Box::pin(work))
+    fn alone(work: impl Future<Output = Result<Vec<u8>, Fault>> + 'a) -> ReplySource<'a> {
+        ReplySource::Alone(Box::pin(work))
     }
 }
 
@@ -219,7 +219,7 @@ pub(crate) async fn answer(
                 began = Instant::now();
             }
             match plan(&mut exchange, session, request, proxied.args(request)) {
-                Ok(Step::Alone(work)) => {
+                Ok(ReplySource::Alone(work)) => {
                     writer.finish(&mut exchange, &mut steps, began).await;
                     exchange.clear();
                     let reply = work.await;
@@ -227,12 +227,12 @@ pub(crate) async fn answer(
                     writer.write(nanos, Some(&exchange), |_, out| reply.map(|reply| out.raw(&reply)));
                     began = Instant::now();
                 }
-                Ok(Step::OnClient) => {
+                Ok(ReplySource::OnClient) => {
                     writer.finish(&mut exchange, &mut steps, began).await;
                     Box::pin(writer.change_client(&exchange, session, request)).await;
                 }
                 Ok(step) => steps.push(step),
-                Err(fault) => steps.push(Step::then(|_, _| Err(fault))),
+                Err(fault) => steps.push(ReplySource::then(|_, _| Err(fault))),
             }
         }
         writer.finish(&mut exchange, &mut steps, began).await;
@@ -274,7 +274,7 @@ fn plan<'a>(
     session: &'a Session,
     request: &'a Request,
     args: Args<'a>,
-) -> Result<Step<'a>, Fault> {
+) -> Result<ReplySource<'a>, Fault> {
     let raw = args.get(0).unwrap_or_default();
     match (&request.form, exchange.pool().settings().kind == Kind::Memcached) {
         (Form::Command(row), false) => redis::command(exchange, row, args),
@@ -282,7 +282,7 @@ fn plan<'a>(
         (Form::Watch(row, adds), false) => Ok(session.watch(exchange, row, args, *adds)),
         (Form::Transaction(_, queue, false), false) => redis::transaction(exchange, queue),
         (Form::Transaction(_, queue, true), false) => Ok(session.transaction(exchange, queue)),
-        (Form::Subscribe(..) | Form::QueuedForeign, _) => Ok(Step::OnClient),
+        (Form::Subscribe(..) | Form::QueuedForeign, _) => Ok(ReplySource::OnClient),
         (Form::Foreign, _) => foreign::command(exchange, args),
         (Form::Text, true) => memcached::text(exchange, raw),
         (Form::Binary, true) => memcached::binary(exchange, raw),
@@ -310,14 +310,16 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Finishes an `exchange`, and writes the replies of the `steps` that have sent to it since it `began`.
-    async fn finish(&mut self, exchange: &mut Exchange, steps: &mut Vec<Step<'_>>, began: Instant) {
+    async fn finish(&mut self, exchange: &mut Exchange, steps: &mut Vec<ReplySource<'_>>, began: Instant) {
         exchange.finish().await;
         let nanos = began.elapsed().as_nanos() as u64;
         for step in steps.drain(..) {
             self.write(nanos, Some(exchange), |_, out| match step {
-                Step::Relay(number, effect) => reply(exchange, number, effect).map(|reply| out.raw(reply)),
-                Step::Then(finish) => finish(exchange, out),
-                Step::Alone(_) | Step::OnClient => unreachable!("it is not kept"),
+                ReplySource::Relay(number, effect) => {
+                    reply(exchange, number, effect).map(|reply| out.raw(reply))
+                }
+                ReplySource::Then(finish) => finish(exchange, out),
+                ReplySource::Alone(_) | ReplySource::OnClient => unreachable!("it is not kept"),
             });
         }
     }

@@ -17,7 +17,7 @@ use crate::state::State;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::Partition;
 use crate::store::hasher::hash;
-use crate::store::table::Step;
+use crate::store::table::LookupStage;
 use crate::store::value::Object;
 use crate::text::number::parse_i64;
 use arrayvec::ArrayVec;
@@ -334,13 +334,13 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
         // A request that names nothing but the key seldom searches. A walk over a longer listpack triggers the
         // processor's own prefetching.
         object.prefetch_contents(if rest.is_empty() { 1 } else { 8 });
-        if object.approach(Step::Table, 0) && !rest.is_empty() {
+        if object.approach(LookupStage::Table, 0) && !rest.is_empty() {
             // In sorted set commands the member comes last, after its score.
             let name = if matches!(object, Object::ZSet(_)) { rest.len() - 1 } else { 0 };
             parts.push((object, hash(&rest[name])));
         }
     }
-    for step in [Step::Segment, Step::Place, Step::Item] {
+    for step in [LookupStage::Segment, LookupStage::Place, LookupStage::Item] {
         for (object, part) in &parts {
             object.approach(step, *part);
         }

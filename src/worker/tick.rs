@@ -195,7 +195,7 @@ fn take_figures(state: &State) {
     state.rates.sample(unix_ms(), counts);
     state.used_memory();
     if state.monitors.tracks_keys() {
-        state.order_hot_keys(&crate::state::stats::hot_keys::Order::Check);
+        state.order_hot_keys(&crate::state::stats::hot_keys::HotKeysAction::Check);
     }
 }
 

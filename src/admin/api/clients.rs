@@ -19,13 +19,13 @@ const ROWS: usize = 20;
 pub(super) struct Selection {
     /// Text that a client's line of CLIENT LIST must contain.
     filter: String,
-    sort: Order,
+    sort: SortKey,
 }
 
 /// What the listed connections have most of.
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Order {
+enum SortKey {
     #[default]
     Requests,
     Memory,
@@ -87,9 +87,9 @@ fn summarize(lists: &[(String, Reply)], selection: &Selection) -> Value {
     let count = lines.len();
     lines.retain(|line| line.text.contains(&selection.filter));
     let figure = match selection.sort {
-        Order::Requests => "tot-cmds",
-        Order::Memory => "tot-mem",
-        Order::Idle => "idle",
+        SortKey::Requests => "tot-cmds",
+        SortKey::Memory => "tot-mem",
+        SortKey::Idle => "idle",
     };
     lines.cold_sort_by_cached_key(|line| Reverse(line.number(figure)));
     json!({

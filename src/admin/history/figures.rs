@@ -62,7 +62,7 @@ pub(super) type Readings = BTreeMap<Arc<str>, Option<Reading>>;
 
 /// What has happened between two readings.
 #[derive(Default)]
-pub(super) struct Step {
+pub(super) struct Interval {
     pub point: Point,
     pub refusals: Vec<Cause>,
     pub restarted: Vec<Arc<str>>,
@@ -89,8 +89,8 @@ pub(super) fn read(state: &State) -> Readings {
 }
 
 /// Replaces the `known` readings by `fresh` ones. That of a silent member stays, so its counts show once it is back.
-pub(super) fn advance(known: &mut Readings, fresh: Readings, time_ms: i64) -> Step {
-    let mut step = Step::default();
+pub(super) fn advance(known: &mut Readings, fresh: Readings, time_ms: i64) -> Interval {
+    let mut step = Interval::default();
     known.retain(|address, _| fresh.contains_key(address));
     step.point.nodes.reserve_exact(fresh.len());
     for (address, now) in fresh {
@@ -106,7 +106,7 @@ pub(super) fn advance(known: &mut Readings, fresh: Readings, time_ms: i64) -> St
     step
 }
 
-impl Step {
+impl Interval {
     fn add_node(&mut self, address: &Arc<str>, before: Option<&Reading>, now: &Reading) {
         match before.map(|before| &before.activity) {
             Some(before) if before.run == now.activity.run => self.add_growth(before, &now.activity),

@@ -30,7 +30,7 @@ use std::sync::Arc;
 const MAX_COPIES: i64 = 16;
 
 /// What a command about one node comes to.
-enum Order {
+enum NodeAction {
     Propose(Change),
     DryRun(Change),
 }
@@ -40,7 +40,7 @@ pub fn drain(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[2], false, order_drain)
 }
 
-fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
+fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<NodeAction, CmdError> {
     let (dry, cancel) = match args.get(3) {
         None => (false, false),
         Some(word) if args.len() == 4 && parse::is(word, "dryrun") => (true, false),
@@ -62,7 +62,7 @@ fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<
             return Err(CmdError::new("ERR there is no other node that could take over what that one holds"));
         }
     }
-    Ok(if dry { Order::DryRun(change) } else { Order::Propose(change) })
+    Ok(if dry { NodeAction::DryRun(change) } else { NodeAction::Propose(change) })
 }
 
 /// CLUSTER MOVE first-last node [DRYRUN]
@@ -70,14 +70,14 @@ pub fn r#move(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[3], false, order_move)
 }
 
-fn order_move(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
+fn order_move(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<NodeAction, CmdError> {
     let partitions = partitions(&args[2])?;
     must_hold_data(&map.members[&node])?;
     if !map.takes_partitions(node) {
         return Err(CmdError::new("ERR that node is down or being drained: it can be given nothing"));
     }
     let change = Change::Pin { partitions, node: Some(node) };
-    Ok(if dry_run(args, 4)? { Order::DryRun(change) } else { Order::Propose(change) })
+    Ok(if dry_run(args, 4)? { NodeAction::DryRun(change) } else { NodeAction::Propose(change) })
 }
 
 /// CLUSTER REBALANCE [DRYRUN]
@@ -111,7 +111,7 @@ pub fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[2], true, order_forget)
 }
 
-fn order_forget(cluster: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<Order, CmdError> {
+fn order_forget(cluster: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<NodeAction, CmdError> {
     let gives_up = match args.get(3) {
         None => false,
         Some(word) if args.len() == 4 && parse::is(word, "force") => true,
@@ -135,7 +135,7 @@ fn order_forget(cluster: &Cluster, map: &Metadata, node: NodeId, args: Args) -> 
         }
     }
     changes.push(Change::Leave(node));
-    Ok(Order::Propose(if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) }))
+    Ok(NodeAction::Propose(if changes.len() == 1 { Change::Leave(node) } else { Change::Several(changes) }))
 }
 
 /// Carries out the `order` for the member with this `name`, which probably `is_gone`. The connection waits if a host name has to be looked up.
@@ -144,14 +144,14 @@ fn about_node(
     args: Args,
     name: &[u8],
     is_gone: bool,
-    order: fn(&Cluster, &Metadata, NodeId, Args) -> Result<Order, CmdError>,
+    order: fn(&Cluster, &Metadata, NodeId, Args) -> Result<NodeAction, CmdError>,
 ) -> Result<(), CmdError> {
     let map = map(cx)?;
     let address = match find_one(&map, name, is_gone) {
         Ok(node) => {
             return match order(&cx.state.cluster, &map, node, args)? {
-                Order::Propose(change) => propose(cx, args, change),
-                Order::DryRun(change) => tell_forecast(cx, &map, change),
+                NodeAction::Propose(change) => propose(cx, args, change),
+                NodeAction::DryRun(change) => tell_forecast(cx, &map, change),
             };
         }
         Err(unknown) => Address::parse(name).ok_or(unknown)?,
@@ -166,8 +166,8 @@ fn about_node(
         let (cluster, map) = (&state.cluster, state.cluster.map());
         let node = address.member(state, &map, resolved, is_gone);
         match node.and_then(|node| order(cluster, &map, node, args.as_args())) {
-            Ok(Order::Propose(change)) => submit(cluster, change, |done| answer(done.map(|()| None))),
-            Ok(Order::DryRun(change)) => answer(describe_forecast(&map, change).map(Some)),
+            Ok(NodeAction::Propose(change)) => submit(cluster, change, |done| answer(done.map(|()| None))),
+            Ok(NodeAction::DryRun(change)) => answer(describe_forecast(&map, change).map(Some)),
             Err(error) => answer(Err(error)),
         }
     };

@@ -7,7 +7,7 @@ use crate::engine::parse;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::Cx;
 use crate::state::State;
-use crate::state::import::{Order, Phase, Plan, Progress};
+use crate::state::import::{ImportRequest, Phase, Plan, Progress};
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::{Args, Output};
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         cx.out.ok();
         None
     };
-    cx.state.import.orders.send(Order { source, waiter });
+    cx.state.import.orders.send(ImportRequest { source, waiter });
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::table::command::Cx;
 use crate::state::keyspace::partition::{SLOTS_PER_PARTITION, has_hash_tag};
-use crate::state::regions::{Done, Listed, Order};
+use crate::state::regions::{Done, Listed, RegionRequest};
 use shoal_protocol::resp::{Args, Output};
 
 const NO_DATABASE: &str = "ERR the database is not an integer: give its number, and then the prefix";
@@ -22,7 +22,7 @@ pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         3 if is("list") => {
             let map = map(cx)?;
-            Order::List(done(cx, args, move |all: Vec<Listed>, out| write_list(&map, &all, out))?)
+            RegionRequest::List(done(cx, args, move |all: Vec<Listed>, out| write_list(&map, &all, out))?)
         }
         5 if is("add") || is("del") => {
             let db = parse::int(&args[3]).map_err(|_| CmdError::new(NO_DATABASE))?;
@@ -42,7 +42,11 @@ pub(super) fn region(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             map(cx)?;
             crate::command::server::shared_settings::must_be_changeable(cx)?;
             let done = done(cx, args, |(), out| out.ok())?;
-            if is("add") { Order::Add(db, prefix, done) } else { Order::Remove(db, prefix, done) }
+            if is("add") {
+                RegionRequest::Add(db, prefix, done)
+            } else {
+                RegionRequest::Remove(db, prefix, done)
+            }
         }
         _ => {
             return Err(CmdError::new(

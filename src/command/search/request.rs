@@ -26,7 +26,7 @@ pub(super) const STATISTICS: &str = "_STATISTICS";
 
 pub(super) struct Search {
     pub(super) selection: Selection,
-    pub(super) order: Option<Order>,
+    pub(super) order: Option<SortBy>,
     pub(super) offset: usize,
     pub(super) count: usize,
     /// Only results beyond this rank are on the page.
@@ -39,7 +39,7 @@ pub(super) struct Search {
     pub(super) statistics: Option<Statistics>,
 }
 
-pub(super) struct Order {
+pub(super) struct SortBy {
     pub(super) by: Property,
     pub(super) is_descending: bool,
 }
@@ -79,7 +79,7 @@ impl Search {
                 Property::Key | Property::Other(_) => {
                     Err(format!("SEARCH_PROP_NOT_FOUND Property `{}` not loaded nor in schema", shown(name)))
                 }
-                by => Ok(Order { by, is_descending }),
+                by => Ok(SortBy { by, is_descending }),
             });
         let search = Search {
             order: order.transpose()?,
@@ -108,7 +108,7 @@ impl Search {
     /// Whether the nearest documents are sorted again, by something else than their distance.
     pub(super) fn sorts_nearest(&self) -> bool {
         match (&self.selection.query.nearest, &self.order) {
-            (Some((_, target)), Some(Order { by: Property::Distance(nth), is_descending: false })) => {
+            (Some((_, target)), Some(SortBy { by: Property::Distance(nth), is_descending: false })) => {
                 !Arc::ptr_eq(target, &self.selection.query.distances[*nth].target)
             }
             (nearest, order) => nearest.is_some() && order.is_some(),

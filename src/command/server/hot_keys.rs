@@ -10,7 +10,7 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::table::command::{Command, Cx, Group, Run, command, flag, flags, reply_help};
 use crate::state::keyspace::partition::SLOTS;
-use crate::state::stats::hot_keys::{Answer, Options, Order, Summary, Totals};
+use crate::state::stats::hot_keys::{Answer, HotKeysAction, Options, Summary, Totals};
 use shoal_protocol::resp::{Args, Output};
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ const fn sub(name: &'static str, arity: i32, run: Run) -> Command {
 pub(crate) const COMMANDS: &[Command] = &[command("hotkeys", -2, Group::Server, container)
     .doc(SINCE, "", "A container for commands that find hot keys.")
     .subcommands(&[
-        sub("hotkeys|get", 2, |cx, args| give(cx, args, Order::Get))
+        sub("hotkeys|get", 2, |cx, args| give(cx, args, HotKeysAction::Get))
             .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
             .complexity("O(K) where K is the number of keys returned")
             .doc(SINCE, "", "Returns the keys that have cost most CPU time or traffic."),
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("hotkeys", -2, Group::Server, 
             "",
             "Returns helpful text about the different subcommands.",
         ),
-        sub("hotkeys|reset", 2, |cx, args| give(cx, args, Order::Reset)).doc(
+        sub("hotkeys|reset", 2, |cx, args| give(cx, args, HotKeysAction::Reset)).doc(
             SINCE,
             "",
             "Frees the results of tracking hot keys.",
@@ -46,12 +46,12 @@ pub(crate) const COMMANDS: &[Command] = &[command("hotkeys", -2, Group::Server, 
             "<METRICS count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]",
             "Starts to track hot keys.",
         ),
-        sub("hotkeys|stop", 2, |cx, args| give(cx, args, Order::Stop)).doc(SINCE, "", "Stops tracking hot keys."),
+        sub("hotkeys|stop", 2, |cx, args| give(cx, args, HotKeysAction::Stop)).doc(SINCE, "", "Stops tracking hot keys."),
     ])];
 
 /// HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]
 fn start(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    if cx.state.order_hot_keys(&Order::Check).was_active {
+    if cx.state.order_hot_keys(&HotKeysAction::Check).was_active {
         return Err(IN_PROGRESS);
     }
     if args.len() < 4 || !parse::is(&args[2], "metrics") {
@@ -104,7 +104,7 @@ fn start(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         at += 1;
     }
-    give(cx, args, Order::Start(options))
+    give(cx, args, HotKeysAction::Start(options))
 }
 
 /// Parses a number from 1 to `most`.
@@ -129,12 +129,12 @@ fn parse_slots(args: Args) -> Result<Vec<u16>, CmdError> {
 }
 
 /// HOTKEYS GET, STOP and RESET, and the end of START: gives an `order` to this node, or to all of its cluster.
-fn give(cx: &mut Cx, args: Args, order: Order) -> Result<(), CmdError> {
+fn give(cx: &mut Cx, args: Args, order: HotKeysAction) -> Result<(), CmdError> {
     if cx.state.cluster.is_on() {
         return each::survey(cx, args, Survey::HotKeys(order));
     }
     if let Some(refusal) = refusal_while_active(&order)
-        && cx.state.order_hot_keys(&Order::Check).was_active
+        && cx.state.order_hot_keys(&HotKeysAction::Check).was_active
     {
         return Err(refusal);
     }
@@ -143,20 +143,22 @@ fn give(cx: &mut Cx, args: Args, order: Order) -> Result<(), CmdError> {
 }
 
 /// The error for an `order` that must not be given while a session is active.
-pub(crate) fn refusal_while_active(order: &Order) -> Option<CmdError> {
+pub(crate) fn refusal_while_active(order: &HotKeysAction) -> Option<CmdError> {
     match order {
-        Order::Start(_) => Some(IN_PROGRESS),
-        Order::Reset => Some(CmdError::new("ERR hotkey tracking session in progress, stop tracking first")),
-        Order::Stop | Order::Get | Order::Check => None,
+        HotKeysAction::Start(_) => Some(IN_PROGRESS),
+        HotKeysAction::Reset => {
+            Some(CmdError::new("ERR hotkey tracking session in progress, stop tracking first"))
+        }
+        HotKeysAction::Stop | HotKeysAction::Get | HotKeysAction::Check => None,
     }
 }
 
 /// Writes the reply to an `order` that all nodes but the `missing` ones have carried out.
-pub(crate) fn reply(out: &mut Output, order: &Order, answer: &Answer, missing: &[&str]) {
+pub(crate) fn reply(out: &mut Output, order: &HotKeysAction, answer: &Answer, missing: &[&str]) {
     match (order, &answer.summary) {
-        (Order::Get, Some(summary)) => write_summary(out, summary, answer.was_active, missing),
-        (Order::Get, None) => out.null(),
-        (Order::Stop, _) if !answer.was_active => out.null(),
+        (HotKeysAction::Get, Some(summary)) => write_summary(out, summary, answer.was_active, missing),
+        (HotKeysAction::Get, None) => out.null(),
+        (HotKeysAction::Stop, _) if !answer.was_active => out.null(),
         _ => out.ok(),
     }
 }

@@ -45,13 +45,13 @@ enum Action {
 }
 
 #[derive(Clone, Copy)]
-struct Step {
+struct FieldOperation {
     field: FieldType,
     offset: u64,
     action: Action,
 }
 
-type Steps = SmallVec<[Step; 4]>;
+type Steps = SmallVec<[FieldOperation; 4]>;
 
 fn parse_steps(args: Args, max_bytes: u64) -> Result<Steps, CmdError> {
     let mut steps = Steps::new();
@@ -82,7 +82,7 @@ fn parse_steps(args: Args, max_bytes: u64) -> Result<Steps, CmdError> {
             _ if is(word, "set") => Action::Set(parse::int(&args[at + 3])?, overflow),
             _ => Action::Add(parse::int(&args[at + 3])?, overflow),
         };
-        steps.push(Step { field, offset, action });
+        steps.push(FieldOperation { field, offset, action });
         at += operands + 1;
     }
     Ok(steps)
@@ -135,7 +135,7 @@ fn run(cx: &mut Cx, args: Args, may_write: bool) -> Result<(), CmdError> {
     Ok(())
 }
 
-impl Step {
+impl FieldOperation {
     /// Runs the operation and returns its result; `None` if it would overflow and the overflow behaviour is
     /// FAIL.
     fn perform(&self, bytes: &mut [u8]) -> Option<i64> {

@@ -176,14 +176,14 @@ impl<'a> Options<'a> {
 }
 
 /// An increment with the bounds of its result.
-struct Step<N> {
+struct Increment<N> {
     by: N,
     lower: N,
     upper: N,
     saturate: bool,
 }
 
-impl<N: Copy + PartialOrd + Add<Output = N>> Step<N> {
+impl<N: Copy + PartialOrd + Add<Output = N>> Increment<N> {
     /// Reads the numbers of a request; `by`, `lower` and `upper` are the defaults, `kind` is what an argument
     /// that `read` refuses is not.
     fn parse(
@@ -202,7 +202,7 @@ impl<N: Copy + PartialOrd + Add<Output = N>> Step<N> {
         if lower > upper {
             return Err(CmdError::new("ERR LBOUND can't be greater than UBOUND"));
         }
-        Ok(Step { by, lower, upper, saturate: options.saturate })
+        Ok(Increment { by, lower, upper, saturate: options.saturate })
     }
 
     /// The number after `old`; `None` if that is out of bounds.
@@ -229,7 +229,7 @@ fn increx_int(cx: &mut Cx, key: &[u8], options: &Options) -> Result<(), CmdError
     // Sums of two 64-bit numbers fit into 128 bits.
     let limits = (1, i64::MIN.into(), i64::MAX.into());
     let read = |text: &[u8]| parse_i64(text).map(i128::from);
-    let step = Step::parse(options, limits, read, "an integer or out of range")?;
+    let step = Increment::parse(options, limits, read, "an integer or out of range")?;
     let expiry = options.expiry(cx.keys.now_ms)?;
     let old = match cx.keys.entry_mut(key) {
         None => 0,
@@ -251,7 +251,7 @@ fn increx_int(cx: &mut Cx, key: &[u8], options: &Options) -> Result<(), CmdError
 
 fn increx_float(cx: &mut Cx, key: &[u8], options: &Options) -> Result<(), CmdError> {
     let limits = (LongDouble::ZERO, -LongDouble::MAX, LongDouble::MAX);
-    let step = Step::parse(options, limits, LongDouble::parse, "a valid float")?;
+    let step = Increment::parse(options, limits, LongDouble::parse, "a valid float")?;
     if !step.by.is_finite() {
         return Err(CmdError::new("ERR BYFLOAT increment cannot be Infinity"));
     }

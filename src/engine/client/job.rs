@@ -53,7 +53,7 @@ pub enum Survey {
     /// Their replies to a command.
     Command(OwnedArgs),
     /// Their part in HOTKEYS.
-    HotKeys(crate::state::stats::hot_keys::Order),
+    HotKeys(crate::state::stats::hot_keys::HotKeysAction),
     /// The lines of MONITOR.
     Monitor,
 }

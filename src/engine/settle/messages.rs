@@ -15,7 +15,7 @@ use crate::engine::record::report;
 use crate::engine::table;
 use crate::state::State;
 use crate::state::clients::client_flag;
-use crate::state::pubsub::notice::{Message, Step};
+use crate::state::pubsub::notice::{Message, ReleasedRequest};
 use crate::state::pubsub::outbox::{Arrivals, Targets};
 
 /// The place of a step whose forwarded request is being answered.
@@ -31,7 +31,7 @@ pub(crate) struct Messages {
     /// The replies that a member has to fill in.
     pub queries: Queries,
     /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
-    steps: Vec<(usize, Step)>,
+    steps: Vec<(usize, ReleasedRequest)>,
     targets: Targets,
 }
 
@@ -68,11 +68,11 @@ impl Messages {
     }
 
     /// Adds the `step` of a distributed transaction, whose messages are for these `targets`.
-    pub(crate) fn add_distributed(&mut self, step: Step, targets: &Targets) {
+    pub(crate) fn add_distributed(&mut self, step: ReleasedRequest, targets: &Targets) {
         self.add(UNPLACED, step, targets);
     }
 
-    fn add(&mut self, place: usize, step: Step, targets: &Targets) {
+    fn add(&mut self, place: usize, step: ReleasedRequest, targets: &Targets) {
         self.targets.extend(targets);
         self.steps.push((place, step));
     }
@@ -182,7 +182,7 @@ impl Client {
         !self.pipeline.forwarded.is_empty() || self.has_messages_on_their_way()
     }
 
-    fn add_step(&mut self, step: Step, targets: &Targets) {
+    fn add_step(&mut self, step: ReleasedRequest, targets: &Targets) {
         self.conditions.messages.get_or_insert_default().add(
             2 * self.pipeline.forwarded.len(),
             step,
@@ -207,13 +207,13 @@ fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once:
     let mut targets = Targets::default();
     if !state.audience.knows_members() && !messages.is_empty() && !client.is_peer() {
         client.await_interest(Interest::More);
-        return client.add_step(Step { messages, ..Step::default() }, &targets);
+        return client.add_step(ReleasedRequest { messages, ..ReleasedRequest::default() }, &targets);
     }
     messages.retain(|message| state.find_targets(message, &mut targets));
     if messages.is_empty() {
         return;
     }
-    let step = Step { messages, ..Step::default() };
+    let step = ReleasedRequest { messages, ..ReleasedRequest::default() };
     if at_once {
         let arrivals = state.release(client.shared.id, vec![step], &targets);
         client.conditions.waits.add_arrivals(&arrivals);
@@ -238,7 +238,10 @@ pub(super) fn end(context: &mut RequestContext, keys: &mut Keys) {
         if client.is_peer() {
             client.report.note_held(hold);
         } else {
-            client.add_step(Step { holds: vec![hold], ..Step::default() }, &Targets::default());
+            client.add_step(
+                ReleasedRequest { holds: vec![hold], ..ReleasedRequest::default() },
+                &Targets::default(),
+            );
         }
     }
     publish(state, client, keys.take_unrecorded());
@@ -277,7 +280,7 @@ pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
 }
 
 fn add_reported(client: &mut Client, request: &Forwarded) {
-    let mut step = Step { holds: client.report.held().collect(), ..Step::default() };
+    let mut step = ReleasedRequest { holds: client.report.held().collect(), ..ReleasedRequest::default() };
     if step.holds.is_empty() {
         return;
     }

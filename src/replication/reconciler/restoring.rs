@@ -56,7 +56,7 @@ pub(super) struct Restoring {
 }
 
 /// What to do about a partition.
-enum Step {
+enum Remedy {
     /// Wait for these nodes. The flag says whether the node's snapshots have a better copy.
     Wait(Vec<(NodeId, bool)>),
     /// Hand over to a better copy, or drop the replicas that did not come back.
@@ -95,7 +95,7 @@ impl Restoring {
         number: u8,
         replication: &Replication,
         now_ns: u64,
-    ) -> Step {
+    ) -> Remedy {
         let assignment = &map.partitions[usize::from(number)];
         let epoch = assignment.epoch;
         let replicas = assignment.replicas();
@@ -110,10 +110,10 @@ impl Restoring {
         if let Some(live) = replicas.iter().find(|node| copy(node) == Some(Copy::Live)) {
             let mut changes = hand_over(number, assignment, *live);
             changes.push(Change::DropCopy { partition: number, epoch: epoch + 1, node: me });
-            return Step::Propose(changes);
+            return Remedy::Propose(changes);
         }
         if let Some((_, better)) = best(replicas) {
-            return Step::Propose(hand_over(number, assignment, better));
+            return Remedy::Propose(hand_over(number, assignment, better));
         }
         let others = map.members.values().filter(|other| other.id != me && !other.witness);
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
@@ -155,18 +155,18 @@ impl Restoring {
         let awaited = others.iter().chain([&me]).filter(is_awaited);
         let awaited: Vec<_> = awaited.map(|node| (*node, has_saved_better(node))).collect();
         if !awaited.is_empty() {
-            return Step::Wait(awaited);
+            return Remedy::Wait(awaited);
         }
         let lost = replicas.iter().filter(|node| copy(node).is_none());
         let drops: Vec<_> =
             lost.map(|node| Change::DropCopy { partition: number, epoch, node: *node }).collect();
         if !drops.is_empty() {
-            return Step::Propose(drops);
+            return Remedy::Propose(drops);
         }
-        let Some((_, node)) = elsewhere else { return Step::Serve };
+        let Some((_, node)) = elsewhere else { return Remedy::Serve };
         let mut changes = returning::count_in_sync(number, assignment, me, node);
         changes.extend(hand_over(number, assignment, node));
-        Step::Propose(changes)
+        Remedy::Propose(changes)
     }
 
     /// Whether this node's log of partition `number`, which ends in the epoch `made_in`, is the best copy only because the nodes in
@@ -264,7 +264,7 @@ impl Reconciler {
             let mut partition = state.keyspace.enter(number);
             let Some(replication) = &partition.replication else { continue };
             match self.restoring.step(map, &files, self.me, number, replication, now_ns) {
-                Step::Wait(nodes) => {
+                Remedy::Wait(nodes) => {
                     for (node, has_saved_better) in nodes {
                         if has_saved_better {
                             self.restoring.wanted.entry(node).or_default().insert(number);
@@ -282,8 +282,8 @@ impl Reconciler {
                         *least_ns = left_ns.min(*least_ns);
                     }
                 }
-                Step::Propose(more) => changes.extend(more),
-                Step::Serve => {
+                Remedy::Propose(more) => changes.extend(more),
+                Remedy::Serve => {
                     begun_empty += usize::from(!replication.is_whole);
                     self.confirm(state, &mut partition, number, map, now_ns);
                 }

@@ -45,10 +45,10 @@ impl Edit {
 }
 
 /// A change of a user: the rules that it gave at its node, or `None` for a deletion, and its edit, unless it replaces all rules.
-pub(crate) type Step<'a> = (Option<&'a [u8]>, Option<&'a Edit>);
+pub(crate) type UserChange<'a> = (Option<&'a [u8]>, Option<&'a Edit>);
 
 /// The rules that a user has after these `steps`. Parses and prints it only once, as it may be large.
-pub(crate) fn replay(acl: &Acl, steps: &[Step]) -> Option<Vec<u8>> {
+pub(crate) fn replay(acl: &Acl, steps: &[UserChange]) -> Option<Vec<u8>> {
     // Without earlier rules to build on, the first result counts: it may include rules from its node's files.
     let start = steps.iter().rposition(|(_, edit)| edit.is_none()).unwrap_or(0);
     let ((before, _), later) = steps[start..].split_first()?;
@@ -87,7 +87,7 @@ mod tests {
                 );
                 before = after;
             }
-            let apply = |steps: &[Step], text| {
+            let apply = |steps: &[UserChange], text| {
                 let edit = Edit::new(words(text), all_channels);
                 replay(&acl, &[steps, &[(Some(b"proposed"), Some(&edit))]].concat()).unwrap()
             };

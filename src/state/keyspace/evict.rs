@@ -40,7 +40,7 @@ use lag::Lag;
 use model::Model;
 use parking_lot::Mutex;
 use sample::{Candidate, Pool, fill, score};
-use scope::{Order, Policy};
+use scope::{Policy, Ranking};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -492,7 +492,7 @@ fn evict(
         if let Some(more) = evict_one(state, stats, now_ms, scope, &best) {
             (freed.bytes, freed.notified) = (freed.bytes + more.bytes, freed.notified + more.notified);
             if let Some(sampler) =
-                pool.sampler.as_mut().filter(|_| best.policy.order == Order::Adaptive && !best.is_remains)
+                pool.sampler.as_mut().filter(|_| best.policy.order == Ranking::Adaptive && !best.is_remains)
             {
                 sampler.count_eviction(state, scope, now_ms);
             }
@@ -540,7 +540,7 @@ fn evict_one(
     // If there is little memory for all partitions, the space their tables reserve for new entries may be
     // most of it.
     db.release_unused();
-    if order == Order::Adaptive {
+    if order == Ranking::Adaptive {
         db.add_ghost(best.hash, adaptive::count(entry.clock()));
     }
     let mut notifications = growth(|| {
@@ -552,7 +552,7 @@ fn evict_one(
     state.count_memory(&mut partition);
     drop(partition);
     stats.evicted.add(1);
-    if order == Order::Adaptive {
+    if order == Ranking::Adaptive {
         state.eviction.adaptive(scope).turn_over(entry.weight(), scope.limit(state), now_ms);
     }
     if state.caches.named() & bit(best.db) != 0 {

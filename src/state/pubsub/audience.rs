@@ -8,8 +8,8 @@
 
 use super::Kind;
 use super::neighbour::Neighbour;
-use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, Step};
-use super::order::Order;
+use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest};
+use super::order::Sequencer;
 use super::outbox::{Arrivals, Outbox, Targets};
 use super::relay::Uplinks;
 use super::tracking::{Author, Tracker};
@@ -57,7 +57,7 @@ pub(crate) struct Audience {
     pub contacts: EventCount,
     /// The last lease epoch in which this node has been in touch.
     pub(super) checked_epoch: AtomicU64,
-    pub(super) order: Mutex<Order>,
+    pub(super) order: Mutex<Sequencer>,
     /// Whether anything waits in `order`.
     pub(super) is_holding: AtomicBool,
     /// About when a message was last published here.
@@ -245,7 +245,7 @@ impl State {
     }
 
     /// Has all nodes deliver the `steps` of the connection `client`. Their messages are for the `targets`.
-    pub(crate) fn release(&self, client: u64, steps: Vec<Step>, targets: &Targets) -> Arrivals {
+    pub(crate) fn release(&self, client: u64, steps: Vec<ReleasedRequest>, targets: &Targets) -> Arrivals {
         self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
         let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
         let (parcel, uplink) = (Parcel::new(Item::Release(client, steps)), &self.audience.uplink);
@@ -286,13 +286,20 @@ impl State {
         if !self.cluster.is_on() {
             self.pubsub.publish(message.kind, &message.channel, &message.text);
         } else if self.find_targets(&message, &mut targets) {
-            self.release(0, vec![Step { messages: vec![message], ..Step::default() }], &targets);
+            self.release(
+                0,
+                vec![ReleasedRequest { messages: vec![message], ..ReleasedRequest::default() }],
+                &targets,
+            );
         }
     }
 
     /// Sends a message to the members that are `chosen`, whatever they are known to want.
     pub(crate) fn send_to(&self, chosen: impl Fn(NodeId) -> bool, message: Message) {
-        let parcel = Parcel::new(Item::Release(0, vec![Step { messages: vec![message], ..Step::default() }]));
+        let parcel = Parcel::new(Item::Release(
+            0,
+            vec![ReleasedRequest { messages: vec![message], ..ReleasedRequest::default() }],
+        ));
         for node in self.audience.neighbours.read().iter().filter(|node| chosen(node.outbox.node)) {
             node.outbox.push(Arc::clone(&parcel), Waits::default());
         }

@@ -3,8 +3,8 @@
 //! Silence means that nothing was missed. Applications catch up when they reconnect, so a subscriber that may lack a message is
 //! closed, as Redis closes one that reads too slowly. A caching client is told to drop what it may not have heard of.
 
-use super::notice::{Cause, Item, Message, Notice, Publisher, Step};
-use super::order::{Deliver, Order};
+use super::notice::{Cause, Item, Message, Notice, Publisher, ReleasedRequest};
+use super::order::{Deliver, Sequencer};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory::{self, Copies};
@@ -42,7 +42,7 @@ impl State {
     }
 
     /// Delivers the `steps` of `publisher` in their turn.
-    pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[Step]) {
+    pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[ReleasedRequest]) {
         if self.audience.is_holding.load(Ordering::Acquire) {
             self.with_order(|order, deliver| order.release(publisher, steps, self.cluster.me(), deliver));
         } else {
@@ -50,7 +50,7 @@ impl State {
         }
     }
 
-    /// See [`Order::release_overdue`].
+    /// See [`Sequencer::release_overdue`].
     pub(super) fn release_overdue(&self, is_overdue: impl Fn(u64) -> bool) {
         self.with_order(|order, deliver| order.release_overdue(is_overdue, self.cluster.me(), deliver));
     }
@@ -62,7 +62,7 @@ impl State {
         });
     }
 
-    fn with_order(&self, work: impl FnOnce(&mut Order, Deliver)) {
+    fn with_order(&self, work: impl FnOnce(&mut Sequencer, Deliver)) {
         let mut order = self.audience.order.lock();
         work(&mut order, &mut |message| self.deliver(message));
         // Other nodes go on sending while a release is late.
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Also drops what waits for them in `order`. Its releases may be lost, and later subscribers would hear it out of turn.
-    fn close_subscribers_of(&self, order: &mut Order) {
+    fn close_subscribers_of(&self, order: &mut Sequencer) {
         order.clear();
         let mut clients = self.clients.all();
         clients.retain(|client| {

@@ -35,7 +35,7 @@ pub struct Message {
 pub(crate) enum Cause {
     /// An event of the key with this fingerprint.
     Event(u64),
-    /// PUBLISH, once the request had used so many of the [keys of its step](Step::keys).
+    /// PUBLISH, once the request had used so many of the [keys of its step](ReleasedRequest::keys).
     Publish(usize),
 }
 
@@ -94,7 +94,7 @@ impl Parts {
 
 /// One request of an [`Item::Release`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Step {
+pub(crate) struct ReleasedRequest {
     /// The [holds](Notice::hold) of its notices.
     pub holds: Vec<u64>,
     /// If it is split or distributed: the fingerprints of its keys, in the order in which it has used them.
@@ -111,7 +111,7 @@ pub(crate) struct Relayed {
     pub process: u64,
     pub number: u64,
     pub client: u64,
-    pub steps: Vec<Step>,
+    pub steps: Vec<ReleasedRequest>,
 }
 
 /// A change of a key, for caching clients.
@@ -147,7 +147,7 @@ pub(crate) enum Item {
     Echo(u64),
     Notice(Notice),
     /// A connection of the sender has got the replies to these requests. Their notices have arrived, and are due in this order.
-    Release(u64, Vec<Step>),
+    Release(u64, Vec<ReleasedRequest>),
     /// A key has changed that was read for the receiver's clients.
     Changed(Change),
     /// One command has changed keys with the receiver's prefixes.
@@ -194,7 +194,8 @@ impl Item {
     /// About how much memory it takes.
     fn bytes(&self) -> usize {
         let of_name = |name: &[u8]| OVERHEAD_BYTES + name.len();
-        let of_step = |step: &Step| OVERHEAD_BYTES + size_of_val(&*step.keys) + bytes_of(&step.messages);
+        let of_step =
+            |step: &ReleasedRequest| OVERHEAD_BYTES + size_of_val(&*step.keys) + bytes_of(&step.messages);
         let content = match self {
             Item::Subscribers(all) => all.iter().map(|(_, name, _)| of_name(name)).sum(),
             Item::Prefixes(all) | Item::Invalidate(_, Some(all)) => {

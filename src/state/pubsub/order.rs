@@ -7,7 +7,7 @@
 //! Two pipelines may have changed two keys in opposite orders. Then no order fits both rules, and that of the keys wins: a
 //! subscriber must hear a key's last change last.
 
-use super::notice::{Cause, Message, Notice, Publisher, Step, bytes_of};
+use super::notice::{Cause, Message, Notice, Publisher, ReleasedRequest, bytes_of};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Aside;
 use crate::ordered::CollectTree;
@@ -20,7 +20,7 @@ pub(super) type Deliver<'d> = &'d mut dyn FnMut(&Message);
 
 /// The notices that are not due yet. Each is known by the number of its arrival.
 #[derive(Default)]
-pub(super) struct Order {
+pub(super) struct Sequencer {
     /// The last entry of each partition whose notice has arrived.
     last: HashMap<u8, EntryId>,
     arrivals: u64,
@@ -58,10 +58,10 @@ struct Request {
     /// Grows with each one.
     number: u64,
     notices: Vec<u64>,
-    step: Step,
+    step: ReleasedRequest,
 }
 
-impl Order {
+impl Sequencer {
     /// Whether nothing waits.
     pub(super) fn is_empty(&self) -> bool {
         self.lines.is_empty()
@@ -111,7 +111,7 @@ impl Order {
         self.notices.insert(arrival, Waiting { notice, line: publisher, request: None, follows });
         let line = self.lines.entry(publisher).or_default();
         if hold.is_none() {
-            self.line_up(publisher, vec![arrival], Step::default());
+            self.line_up(publisher, vec![arrival], ReleasedRequest::default());
             return self.advance(publisher, deliver);
         }
         if line.held.is_empty() {
@@ -133,7 +133,13 @@ impl Order {
 
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
     /// others, as they may have left before the end of their pipeline.
-    pub(super) fn release(&mut self, publisher: Publisher, steps: &[Step], me: NodeId, deliver: Deliver) {
+    pub(super) fn release(
+        &mut self,
+        publisher: Publisher,
+        steps: &[ReleasedRequest],
+        me: NodeId,
+        deliver: Deliver,
+    ) {
         let Some(line) = self.lines.get_mut(&publisher) else {
             return steps.iter().flat_map(|step| &step.messages).for_each(deliver);
         };
@@ -157,7 +163,11 @@ impl Order {
             let notices = step.holds.iter().filter_map(|hold| by_hold.remove(hold)).flatten().collect();
             self.line_up(publisher, notices, step.clone());
             for hold in step.holds.iter().filter_map(|hold| followers.remove(hold)).flatten() {
-                self.line_up(publisher, by_hold.remove(&hold).unwrap_or_default(), Step::default());
+                self.line_up(
+                    publisher,
+                    by_hold.remove(&hold).unwrap_or_default(),
+                    ReleasedRequest::default(),
+                );
             }
         }
         for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
@@ -168,7 +178,7 @@ impl Order {
             {
                 self.lines.entry(publisher).or_default().held.extend(notices);
             } else {
-                self.line_up(publisher, notices, Step::default());
+                self.line_up(publisher, notices, ReleasedRequest::default());
             }
         }
         for other in &waiting {
@@ -190,7 +200,7 @@ impl Order {
         }
     }
 
-    /// [`Order::release_orphans`] for one connection.
+    /// [`Sequencer::release_orphans`] for one connection.
     pub(super) fn release_if_orphaned(
         &mut self,
         publisher: Publisher,
@@ -228,10 +238,10 @@ impl Order {
 
     /// Drops all that waits, and frees its memory.
     pub(super) fn clear(&mut self) {
-        *self = Order { last: std::mem::take(&mut self.last), ..Order::default() };
+        *self = Sequencer { last: std::mem::take(&mut self.last), ..Sequencer::default() };
     }
 
-    fn line_up(&mut self, publisher: Publisher, notices: Vec<u64>, step: Step) {
+    fn line_up(&mut self, publisher: Publisher, notices: Vec<u64>, step: ReleasedRequest) {
         self.arrivals += 1;
         self.memory.set(self.bytes() + bytes_of(&step.messages));
         let number = self.arrivals;

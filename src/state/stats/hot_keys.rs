@@ -37,7 +37,7 @@ pub struct Options {
 
 /// What a node is asked to do with its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Order {
+pub enum HotKeysAction {
     /// Begin one.
     Start(Options),
     /// End it, and keep its results.
@@ -50,12 +50,12 @@ pub enum Order {
     Check,
 }
 
-/// What a node answers to an [`Order`].
+/// What a node answers to a [`HotKeysAction`].
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     /// Whether a session was active when the order came.
     pub was_active: bool,
-    /// For [`Order::Get`]: the results, if there is a session.
+    /// For [`HotKeysAction::Get`]: the results, if there is a session.
     pub summary: Option<Summary>,
 }
 
@@ -245,7 +245,7 @@ impl HotKeys {
 
 impl State {
     /// Carries out an `order` for this node's session of HOTKEYS. Any order ends a session whose time is up.
-    pub(crate) fn order_hot_keys(&self, order: &Order) -> Answer {
+    pub(crate) fn order_hot_keys(&self, order: &HotKeysAction) -> Answer {
         let (own, mut session) = (&self.hot_keys, self.hot_keys.session.lock());
         let stop = |active: &mut Session| {
             self.monitors.track_keys(false);
@@ -256,14 +256,15 @@ impl State {
         if let Some(active) = session.as_mut().filter(|session| session.ended.is_none()) {
             let duration_ms = active.options.duration_ms;
             answer.was_active = duration_ms.is_none_or(|ms| unix_ms() - active.began.unix_ms < ms);
-            if !answer.was_active || matches!(order, Order::Stop | Order::Reset) {
+            if !answer.was_active || matches!(order, HotKeysAction::Stop | HotKeysAction::Reset) {
                 stop(active);
             }
         }
         match order {
             // Of sessions that are started at several nodes at once, all nodes keep the same.
-            Order::Start(new) if answer.was_active && session.iter().any(|old| old.options.id > new.id) => {}
-            Order::Start(options) => {
+            HotKeysAction::Start(new)
+                if answer.was_active && session.iter().any(|old| old.options.id > new.id) => {}
+            HotKeysAction::Start(options) => {
                 let options = Arc::new(options.clone());
                 for shard in &own.shards {
                     *shard.lock() = Shard { options: Some(Arc::clone(&options)), ..Shard::default() };
@@ -271,12 +272,12 @@ impl State {
                 *session = Some(Session { options, began: Moment::now(), ended: None });
                 self.monitors.track_keys(true);
             }
-            Order::Reset => {
+            HotKeysAction::Reset => {
                 own.shards.iter().for_each(|shard| *shard.lock() = Shard::default());
                 *session = None;
             }
-            Order::Get => answer.summary = session.as_ref().map(|session| own.summary(session)),
-            Order::Stop | Order::Check => {}
+            HotKeysAction::Get => answer.summary = session.as_ref().map(|session| own.summary(session)),
+            HotKeysAction::Stop | HotKeysAction::Check => {}
         }
         answer
     }

@@ -1,5 +1,5 @@
 //! A write-back is one attempt to bring a key up to date upstream. How the key has changed ([`Change`]) decides what its
-//! servers are asked to do ([`Order`]).
+//! servers are asked to do ([`KeyAction`]).
 
 use super::plan::Plan;
 use super::{Promise, ServerId};
@@ -83,7 +83,7 @@ impl Change {
 }
 
 /// What a server is to do with a key.
-pub(crate) enum Order {
+pub(crate) enum KeyAction {
     Remove,
     /// Set or clear its expiry, a Unix time in ms.
     Expire(Option<i64>),
@@ -97,22 +97,22 @@ pub(crate) enum Order {
     },
 }
 
-impl Order {
+impl KeyAction {
     /// The order for a key that has `entry` after a `change`, and about how many bytes it takes.
-    pub(super) fn of(plan: Plan, change: Change, entry: Option<&Entry>, key: &[u8]) -> (Order, usize) {
-        let Some(entry) = entry else { return (Order::Remove, 0) };
+    pub(super) fn of(plan: Plan, change: Change, entry: Option<&Entry>, key: &[u8]) -> (KeyAction, usize) {
+        let Some(entry) = entry else { return (KeyAction::Remove, 0) };
         let can_be_stored = plan.is_redis || !matches!(entry.value(), ValueRef::Object(_));
         match change {
-            Change::Lifetime => (Order::Expire(entry.expires_at()), 0),
+            Change::Lifetime => (KeyAction::Expire(entry.expires_at()), 0),
             Change::Blind => unreachable!("such a key is withheld, and has no pending write"),
-            _ if !plan.copies || !can_be_stored => (Order::Remove, 0),
+            _ if !plan.copies || !can_be_stored => (KeyAction::Remove, 0),
             Change::Steps(steps, bytes) if plan.is_redis && entry.client_flags() == 0 => {
-                (Order::Steps { steps, expires_at: entry.expires_at(), length: length(entry) }, bytes)
+                (KeyAction::Steps { steps, expires_at: entry.expires_at(), length: length(entry) }, bytes)
             }
             Change::Steps(..) | Change::Whole => {
                 let mut copy = entry.copy_as(key);
                 copy.set_marks(entry.marks());
-                (Order::Store(copy), entry.plain_weight())
+                (KeyAction::Store(copy), entry.plain_weight())
             }
         }
     }
@@ -146,7 +146,7 @@ pub(crate) struct WriteBack {
     pub db: usize,
     pub key: Box<[u8]>,
     pub plan: Plan,
-    pub order: Order,
+    pub order: KeyAction,
     /// Its size, as counted against the limit of bytes in flight.
     pub bytes: usize,
     /// The servers that are up to date. They are not sent the order.

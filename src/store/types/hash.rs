@@ -23,7 +23,7 @@ mod tests;
 use super::listpack::{self, Draft, Element, Listpack};
 use crate::store::defrag::{Mover, Position};
 use crate::store::journal::{Journal, Name};
-use crate::store::table::{Keyed, Step};
+use crate::store::table::{Keyed, LookupStage};
 use field::Field;
 use fields::Fields;
 use std::collections::HashSet;
@@ -164,7 +164,7 @@ impl Hash {
 
     /// Prefetches the data of one `step` of the lookup of the field with hash `h`; returns false if the hash
     /// is small.
-    pub fn approach(&self, step: Step, h: u32) -> bool {
+    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Table(fields) = &self.form else { return false };
         fields.table().approach(step, h);
         true

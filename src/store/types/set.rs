@@ -17,7 +17,7 @@ use super::member::Member;
 use crate::store::defrag::{Mover, Position};
 use crate::store::hasher::hash;
 use crate::store::journal::{Journal, Name};
-use crate::store::table::{Keyed, Step, Table};
+use crate::store::table::{Keyed, LookupStage, Table};
 use crate::text::number::parse_i64;
 use std::collections::HashSet;
 
@@ -130,7 +130,7 @@ impl Set {
 
     /// Prefetches the data of one `step` of the lookup of the member with hash `h`; returns false unless the
     /// set is a table.
-    pub fn approach(&self, step: Step, h: u32) -> bool {
+    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Table(members) = &self.form else { return false };
         members.table.approach(step, h);
         true

@@ -26,7 +26,7 @@ use super::listpack::Listpack;
 use crate::ordered::{ColdSort, CollectTree};
 use crate::store::defrag::{Mover, Position, TreeKey};
 use crate::store::prefetch::{prefetch, prefetch_lines};
-use crate::store::table::Step;
+use crate::store::table::LookupStage;
 use checkpoint::Recording;
 use node::{Node, Slot, packed_bytes};
 use smallvec::SmallVec;
@@ -357,19 +357,19 @@ impl Stream {
 
     /// Prefetches the data of one `step` on the way to the last entry: the stream, its last node, the master entry of
     /// that, and its end. Likewise for the first group, as most streams have no other.
-    pub fn approach(&self, step: Step) {
+    pub fn approach(&self, step: LookupStage) {
         let start = match step {
-            Step::Table => Some(std::ptr::from_ref(self).cast()),
-            Step::Segment => self.nodes.back().map(|node| std::ptr::from_ref(node).cast()),
-            Step::Place => self.nodes.back().map(|node| node.listpack.start()),
-            Step::Item => {
+            LookupStage::Table => Some(std::ptr::from_ref(self).cast()),
+            LookupStage::Segment => self.nodes.back().map(|node| std::ptr::from_ref(node).cast()),
+            LookupStage::Place => self.nodes.back().map(|node| node.listpack.start()),
+            LookupStage::Item => {
                 self.nodes.back().map(|node| node.listpack.start().wrapping_add(node.listpack.end()))
             }
         };
         if let Some(start) = start {
             prefetch_lines(start, 2);
         }
-        if !matches!(step, Step::Table)
+        if !matches!(step, LookupStage::Table)
             && let Some((name, group)) = self.groups.first_key_value()
         {
             prefetch(name.as_ptr());

@@ -29,7 +29,7 @@ use super::listpack::{Element, Listpack};
 use super::member::Member;
 use crate::store::hasher::hash;
 use crate::store::journal::{Journal, Name};
-use crate::store::table::{Step, Table};
+use crate::store::table::{LookupStage, Table};
 use crate::text::number::parse_f64;
 use small::Small;
 use smallvec::SmallVec;
@@ -230,7 +230,7 @@ impl ZSet {
 
     /// Prefetches the data of one `step` of the lookup of the member with hash `h`; returns false if the set
     /// is small.
-    pub fn approach(&self, step: Step, h: u32) -> bool {
+    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Large(large) = &self.form else { return false };
         large.members.approach(step, h);
         true

@@ -5,7 +5,7 @@
 //! nothing of it, as no key changes.
 
 use super::{Abort, Attempt, Committed, Origin};
-use crate::cluster::regions::Step;
+use crate::cluster::regions::RegionChange;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::effect;
 use crate::state::transaction::regions::{Leaving, Position};
@@ -47,7 +47,7 @@ impl From<Abort> for Failure {
 }
 
 /// Makes one attempt to refile the partitions that a `step` concerns, or all. Everything before that step must be done.
-pub(crate) async fn refile(net: &Net, step: Option<&Step>) -> Result<Refiled, Failure> {
+pub(crate) async fn refile(net: &Net, step: Option<&RegionChange>) -> Result<Refiled, Failure> {
     let state = &net.worker().state;
     // Age 1 makes this the oldest transaction. It must win every conflict, as the others wait for the refiling.
     let user = Arc::clone(state.acl.peer());

@@ -8,7 +8,7 @@ use crate::engine::table::facts::Fact;
 use crate::state::caches::bit;
 use crate::state::transaction::{Call, Expect};
 use crate::transaction::attempt::{Abort, Attempt, CommitError, Pending, Way};
-use crate::transaction::plan::{Order, Plan};
+use crate::transaction::plan::{InTurn, Plan};
 use crate::transaction::script;
 use shoal_protocol::resp::Proto;
 
@@ -40,7 +40,7 @@ impl Coordinator<'_> {
         }
         let may_order = is_plain && !attempt.holds_anything();
         match plan.order(state, request).filter(|order| may_order && self.allows(plan, order)) {
-            Some(Order { locks, decider }) => {
+            Some(InTurn { locks, decider }) => {
                 attempt.way = Way::Ordered;
                 attempt.plan(locks.iter()).await?;
                 if !attempt.is_optimistic {
@@ -77,7 +77,7 @@ impl Coordinator<'_> {
 
     /// Whether the request may run in this `order`. Deferred commands do not track reads, and a decider knows only a
     /// part of the client's state.
-    fn allows(&self, plan: &Plan, order: &Order) -> bool {
+    fn allows(&self, plan: &Plan, order: &InTurn) -> bool {
         let is_tracked = self.origin.tracker.is_some() && plan.has_reads;
         let needs_client = self.client.shared.first_db() != 0 || self.client.request.script_oom;
         let may_delegate = self.may_copy() && !(plan.has_scripts && needs_client);

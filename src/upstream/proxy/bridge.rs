@@ -8,7 +8,7 @@ mod items;
 mod scratch;
 
 use super::memcached::{binary_flush, check_key, flush, parse_binary, parse_text};
-use super::{Fault, Step};
+use super::{Fault, ReplySource};
 use crate::engine::place::upstream::refusal;
 use crate::engine::table;
 use crate::engine::table::Row;
@@ -46,7 +46,7 @@ pub(super) fn command<'a>(
     row: &'static Row,
     args: Args<'a>,
     proto: Proto,
-) -> Result<Step<'a>, Fault> {
+) -> Result<ReplySource<'a>, Fault> {
     let (command, mut keys) = (row.command, Vec::new());
     for spec in command.keys {
         spec.visit(args, &mut |at| keys.push(args[at].to_vec()));
@@ -76,7 +76,7 @@ pub(super) fn command<'a>(
 }
 
 /// Runs a request of memcached's text protocol on a Redis.
-pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<ReplySource<'a>, Fault> {
     let request = parse_text(raw);
     let refuse = |what: &str| Err(Fault::new(format!("{what} is not available in proxy mode for a Redis")));
     if let Request::MetaGet(meta)
@@ -110,7 +110,7 @@ pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a
 }
 
 /// Runs a request of memcached's binary protocol on a Redis.
-pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<ReplySource<'a>, Fault> {
     let frame = parse_binary(raw);
     let access = match frame.request {
         binary::Request::FlushAll { exptime } => return Ok(binary_flush(exchange, &frame, exptime)),
@@ -127,12 +127,12 @@ fn plan<'a>(
     work: Work<'a>,
     keys: Vec<Vec<u8>>,
     access: Access,
-) -> Result<Step<'a>, Fault> {
+) -> Result<ReplySource<'a>, Fault> {
     let first = exchange.len();
     Ok(match access {
         Access::Read(depth) => {
             keys.iter().for_each(|key| items::ask(exchange, key, depth));
-            Step::then(move |exchange, out| {
+            ReplySource::then(move |exchange, out| {
                 out.raw(&scratch::run(work, &keys, &items::fetched(exchange, first, &keys, depth)?).0);
                 Ok(())
             })
@@ -146,12 +146,14 @@ fn plan<'a>(
             changes.iter().try_for_each(|change| items::check(exchange, change))?;
             keys.iter().zip(&changes).for_each(|(key, change)| items::change(exchange, key, change));
             let numbers = first..exchange.len();
-            Step::then(move |exchange, out| items::outcomes(exchange, numbers).map(|_| out.raw(&reply)))
+            ReplySource::then(move |exchange, out| {
+                items::outcomes(exchange, numbers).map(|_| out.raw(&reply))
+            })
         }
         Access::Remove => {
             keys.iter().for_each(|key| items::change(exchange, key, &Change::Remove(None)));
             let numbers = first..exchange.len();
-            Step::then(move |exchange, out| {
+            ReplySource::then(move |exchange, out| {
                 let removed: Vec<_> = items::outcomes(exchange, numbers)?
                     .into_iter()
                     .map(|was| was.then(Item::default))
@@ -160,7 +162,7 @@ fn plan<'a>(
                 Ok(())
             })
         }
-        Access::Update => Step::alone(update_in_turn(exchange.another(), work, keys)),
+        Access::Update => ReplySource::alone(update_in_turn(exchange.another(), work, keys)),
     })
 }
 

@@ -4,7 +4,7 @@
 //! number and the keys before its own words, also in the queue of a transaction.
 
 use super::redis::common_target;
-use super::{Fault, Step, reply};
+use super::{Fault, ReplySource, reply};
 use crate::client::shown;
 use crate::config::upstream::Kind;
 use crate::engine::client::Client;
@@ -58,16 +58,16 @@ pub(super) fn split<'a>(command: &Command, args: Args<'a>) -> (Args<'a>, Args<'a
 }
 
 /// Sends a request. It counts as a write, so it is never sent twice, or to a replica.
-pub(super) fn command<'a>(exchange: &mut Exchange, args: Args<'a>) -> Result<Step<'a>, Fault> {
+pub(super) fn command<'a>(exchange: &mut Exchange, args: Args<'a>) -> Result<ReplySource<'a>, Fault> {
     let send = move |exchange: &mut Exchange, keyed: OwnedArgs| {
         let target = common_target(exchange, [(table::FOREIGN.command, keyed.as_args())], None);
         target.map(|to| exchange.send(&to, Expect::Resp(1), Effect::Writes, |out| args.write_request(out)))
     };
     if let Some(positions) = known(exchange.pool(), args) {
-        return Ok(Step::Relay(send(exchange, positions.keyed(args)?)?, Effect::Writes));
+        return Ok(ReplySource::Relay(send(exchange, positions.keyed(args)?)?, Effect::Writes));
     }
     let mut exchange = exchange.another();
-    Ok(Step::alone(async move {
+    Ok(ReplySource::alone(async move {
         let keyed = with_keys(&exchange, args).await?;
         let number = send(&mut exchange, keyed)?;
         exchange.finish().await;

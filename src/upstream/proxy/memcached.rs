@@ -4,7 +4,7 @@
 //! replies that the client does not want are dropped here. Lines are written anew, so that a server cannot read them
 //! otherwise than this node has.
 
-use super::{Fault, Step, ask_all, by_target, reply};
+use super::{Fault, ReplySource, ask_all, by_target, reply};
 use crate::client::memcached::{HEADER_BYTES, is_error, is_plain_key, status, values};
 use crate::config::upstream::Kind;
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target, write_request};
@@ -68,11 +68,11 @@ pub(super) fn write_store(out: &mut Vec<u8>, store: &Store, data: &[u8]) {
 }
 
 /// Sends a request of the text protocol.
-pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+pub(super) fn text<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<ReplySource<'a>, Fault> {
     let mut relay = |key: &[u8], expect, write: &dyn Fn(&mut Vec<u8>)| {
         check_key(key)?;
         let target = exchange.place(key, Effect::Writes);
-        Ok(Step::Relay(exchange.send(&target, expect, Effect::Writes, write), Effect::Writes))
+        Ok(ReplySource::Relay(exchange.send(&target, expect, Effect::Writes, write), Effect::Writes))
     };
     match parse_text(raw) {
         Request::Store { store, data } => {
@@ -100,14 +100,19 @@ fn placed_as(touches: bool) -> Effect {
 }
 
 /// Sends each server lines that begin with `verb` and have its `keys`.
-fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, touches: bool) -> Result<Step<'a>, Fault> {
+fn get<'a>(
+    exchange: &mut Exchange,
+    verb: &str,
+    keys: Tokens<'a>,
+    touches: bool,
+) -> Result<ReplySource<'a>, Fault> {
     let most = if touches { MAX_GAT_KEYS } else { usize::MAX };
     keys.clone().try_for_each(check_key)?;
     if let (Some(key), None) = (keys.clone().next(), keys.clone().nth(1)) {
         let target = exchange.place(key, placed_as(touches));
         let number =
             exchange.send(&target, Expect::Values, Effect::Reads, |out| write_line(out, verb, key, []));
-        return Ok(Step::then(move |exchange, out| {
+        return Ok(ReplySource::then(move |exchange, out| {
             let reply = reply(exchange, number, Effect::Reads)?;
             if values(reply).any(|value| value.key != key) {
                 return Err(Fault::new(OTHER_KEY));
@@ -132,7 +137,7 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, touches: bool)
         group.iter().for_each(|(_, at)| lines[*at] = number - first);
     }
     let numbers = first..exchange.len();
-    Ok(Step::then(move |exchange, out| {
+    Ok(ReplySource::then(move |exchange, out| {
         let items = |number| values(exchange.reply(number).unwrap_or_default()).peekable();
         let mut items: Vec<_> = numbers.clone().map(items).collect();
         for (key, line) in keys.iter().zip(lines) {
@@ -155,7 +160,7 @@ fn get<'a>(exchange: &mut Exchange, verb: &str, keys: Tokens<'a>, touches: bool)
 }
 
 /// Sends a meta command.
-fn meta<'a>(exchange: &mut Exchange, request: &Request<'a>, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+fn meta<'a>(exchange: &mut Exchange, request: &Request<'a>, raw: &'a [u8]) -> Result<ReplySource<'a>, Fault> {
     // The first words of the replies that `q` suppresses.
     let (meta, usual): (_, &'static [&[u8]]) = match request {
         Request::MetaGet(meta) => (Some(meta), &[b"EN"]),
@@ -196,12 +201,12 @@ fn meta<'a>(exchange: &mut Exchange, request: &Request<'a>, raw: &'a [u8]) -> Re
     // Before 1.6.10, `ms` takes the length as a flag.
     if let Some(has_length_flag) = data.map_or(Some(false), |_| is_early(exchange.pool(), target)) {
         let number = exchange.send(&target, expect, effect, |out| write_request(out, has_length_flag));
-        return Ok(Step::then(move |exchange, out| {
+        return Ok(ReplySource::then(move |exchange, out| {
             reply(exchange, number, effect).map(|reply| write_meta_reply(out, reply, usual))
         }));
     }
     let (mut exchange, mut out) = (exchange.another(), Output::default());
-    Ok(Step::alone(async move {
+    Ok(ReplySource::alone(async move {
         let has_length_flag = ask_whether_early(exchange.another(), target).await?;
         exchange.send(&target, expect, effect, |out| write_request(out, has_length_flag));
         exchange.finish().await;
@@ -240,9 +245,9 @@ async fn ask_whether_early(mut exchange: Exchange, target: Target) -> Result<boo
 }
 
 /// Removes all items of all servers, of either kind, after a `delay`. The reply is `done`.
-pub(super) fn flush<'a>(exchange: &Exchange, delay: i64, done: Vec<u8>) -> Step<'a> {
+pub(super) fn flush<'a>(exchange: &Exchange, delay: i64, done: Vec<u8>) -> ReplySource<'a> {
     let pool: Rc<Pool> = Rc::clone(exchange.pool());
-    Step::alone(async move {
+    ReplySource::alone(async move {
         let mut request = Vec::new();
         let dialect = if pool.settings().kind == Kind::Memcached {
             write_line(&mut request, "flush_all", delay.max(0).to_string().as_bytes(), []);
@@ -260,7 +265,7 @@ pub(super) fn flush<'a>(exchange: &Exchange, delay: i64, done: Vec<u8>) -> Step<
 }
 
 /// [`flush`] for a request of the binary protocol.
-pub(super) fn binary_flush<'a>(exchange: &Exchange, frame: &Frame, delay: u32) -> Step<'a> {
+pub(super) fn binary_flush<'a>(exchange: &Exchange, frame: &Frame, delay: u32) -> ReplySource<'a> {
     let mut done = Output::default();
     if !frame.quiet {
         binary::write::done(&mut done, frame.tag, 0);
@@ -269,7 +274,7 @@ pub(super) fn binary_flush<'a>(exchange: &Exchange, frame: &Frame, delay: u32) -
 }
 
 /// Sends a request of the binary protocol.
-pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<'a>, Fault> {
+pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<ReplySource<'a>, Fault> {
     let frame = parse_binary(raw);
     let (effect, usual) = match frame.request {
         binary::Request::FlushAll { exptime } => return Ok(binary_flush(exchange, &frame, exptime)),
@@ -294,7 +299,7 @@ pub(super) fn binary<'a>(exchange: &mut Exchange, raw: &'a [u8]) -> Result<Step<
         // A value that the request has no use for has been skipped.
         out[start + 8..start + 12].copy_from_slice(&((raw.len() - HEADER_BYTES) as u32).to_be_bytes());
     });
-    Ok(Step::then(move |exchange, out| {
+    Ok(ReplySource::then(move |exchange, out| {
         let reply = reply(exchange, number, effect)?;
         if reply[1] != loud || reply[12..16] != frame.tag.opaque {
             return Err(Fault::new("the upstream server answers another request"));

@@ -1,7 +1,7 @@
 //! Commands of RESP for servers that speak it. Replies pass unchanged, unless several servers answer together.
 
 use super::scan::scan;
-use super::{Fault, Step, ask_all, by_target, foreign, guard, parts, pubsub, reply};
+use super::{Fault, ReplySource, ask_all, by_target, foreign, guard, parts, pubsub, reply};
 use crate::engine::table::Row;
 use crate::engine::table::command::{Command, Group, Merge, Spread, flag};
 use crate::engine::table::facts::{Fact, InProxy};
@@ -18,13 +18,13 @@ pub(super) fn command<'a>(
     exchange: &mut Exchange,
     row: &'static Row,
     args: Args<'a>,
-) -> Result<Step<'a>, Fault> {
+) -> Result<ReplySource<'a>, Fault> {
     let (command, pool, effect) = (row.command, exchange.pool(), effect(row.command));
     let target = match command.spread {
         // Only in a cluster does a shard channel have a place, as a key has.
         _ if pubsub::publishes(command) && (command.keys.is_empty() || !pool.is_cluster()) => {
             let number = exchange.send_to_any(Expect::Resp(1), Effect::Writes, |out| args.write_request(out));
-            return Ok(Step::Relay(number, Effect::Writes));
+            return Ok(ReplySource::Relay(number, Effect::Writes));
         }
         _ if row.only_key > 0 && row.only_key < args.len() => exchange.place(&args[row.only_key], effect),
         Spread::Keys(stride, merge) if args.len() > 1 + stride && (args.len() - 1).is_multiple_of(stride) => {
@@ -32,18 +32,18 @@ pub(super) fn command<'a>(
         }
         // There is one key, or the server refuses the number of arguments.
         Spread::Keys(..) => exchange.place(&args[1], effect),
-        Spread::Cursor => return Ok(Step::alone(scan(exchange.another(), args))),
+        Spread::Cursor => return Ok(ReplySource::alone(scan(exchange.another(), args))),
         _ if matches!(command.in_proxy, InProxy::CountsSubscribers) => {
-            return Ok(Step::alone(pubsub::count(Rc::clone(pool), exchange.dialect(), command, args)));
+            return Ok(ReplySource::alone(pubsub::count(Rc::clone(pool), exchange.dialect(), command, args)));
         }
         _ if command.keys.is_empty() => {
-            return Ok(Step::alone(everywhere(Rc::clone(pool), exchange.dialect(), command, args)));
+            return Ok(ReplySource::alone(everywhere(Rc::clone(pool), exchange.dialect(), command, args)));
         }
         _ => common_target(exchange, [(command, args)], None)?,
     };
     let pool = Rc::clone(pool);
     let write = |out: &mut Vec<u8>| guard::write(pool.state(), command, args, out);
-    Ok(Step::Relay(exchange.send(&target, Expect::Resp(1), effect, write), effect))
+    Ok(ReplySource::Relay(exchange.send(&target, Expect::Resp(1), effect, write), effect))
 }
 
 pub(super) fn effect(command: &Command) -> Effect {
@@ -93,7 +93,7 @@ pub(super) fn queue_target(
 }
 
 /// Sends a transaction that watches no keys.
-pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Result<Step<'a>, Fault> {
+pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Result<ReplySource<'a>, Fault> {
     let number = if queue.iter().all(|(row, _)| row.command.keys.is_empty() && !row.is(Fact::Foreign)) {
         let pool = Rc::clone(exchange.pool());
         exchange.send_to_any(Expect::Resp(queue.len() + 2), Effect::Writes, |out| {
@@ -103,7 +103,7 @@ pub(super) fn transaction<'a>(exchange: &mut Exchange, queue: &'a Queue) -> Resu
         let target = queue_target(exchange, queue, None)?;
         send_transaction(exchange, target, queue)
     };
-    Ok(Step::then(move |exchange, out| {
+    Ok(ReplySource::then(move |exchange, out| {
         reply(exchange, number, Effect::Writes).map(|all| out.raw(outcome(all)))
     }))
 }
@@ -161,7 +161,7 @@ fn split<'a>(
     args: Args<'a>,
     stride: usize,
     merge: Merge,
-) -> Step<'a> {
+) -> ReplySource<'a> {
     let (args, common) = crate::engine::table::spec::own_and_common(command.keys, args);
     let placed = by_target(exchange, args.from(1).iter().step_by(stride), effect(command));
     let (first, effect, mut words) = (exchange.len(), effect(command), Vec::new());
@@ -174,9 +174,9 @@ fn split<'a>(
     }
     let numbers = first..exchange.len();
     if numbers.len() == 1 {
-        return Step::Relay(first, effect);
+        return ReplySource::Relay(first, effect);
     }
-    Step::then(move |exchange, out| {
+    ReplySource::then(move |exchange, out| {
         let replies = parts(exchange, numbers, effect)?;
         if merge != Merge::Places || replies.iter().any(|reply| reply[0] == b'-') {
             return combine(merge, &replies, out);

@@ -2,7 +2,7 @@
 
 use super::pubsub::{OwnedRelay, Relay};
 use super::redis::{Queue, common_target, effect, outcome, queue_target, send_transaction};
-use super::{Fault, Step, reply};
+use super::{Fault, ReplySource, reply};
 use crate::engine::client::Client;
 use crate::engine::table::Row;
 use crate::state::State;
@@ -74,12 +74,12 @@ impl Session {
         shared: &Exchange,
         row: &Row,
         args: Args<'a>,
-    ) -> Result<Step<'a>, Fault> {
+    ) -> Result<ReplySource<'a>, Fault> {
         let target = common_target(shared, [(row.command, args)], None)?;
         let effect = effect(row.command);
         let time = row.command.inspect.longest_wait(args);
         let mut exchange = self.exchange(shared, time.unwrap_or(FOR_EVER).min(FOR_EVER));
-        Ok(Step::alone(async move {
+        Ok(ReplySource::alone(async move {
             exchange.send(&target, Expect::Resp(1), effect, |out| args.write_request(out));
             let pool = Rc::clone(exchange.pool());
             let _blocked = Blocked::begin(&pool.state().clients.blocked);
@@ -103,9 +103,9 @@ impl Session {
         row: &'a Row,
         args: Args<'a>,
         adds: bool,
-    ) -> Step<'a> {
+    ) -> ReplySource<'a> {
         let mut exchange = self.exchange(shared, Duration::ZERO);
-        Step::alone(async move {
+        ReplySource::alone(async move {
             let mut before = self.take_watched(&exchange);
             if adds && before.is_none() {
                 return Ok(OK.into());
@@ -132,10 +132,10 @@ impl Session {
     }
 
     /// Runs a transaction after WATCH. It is aborted if the keys have not been watched all the time.
-    pub(super) fn transaction<'a>(&'a self, shared: &Exchange, queue: &'a Queue) -> Step<'a> {
+    pub(super) fn transaction<'a>(&'a self, shared: &Exchange, queue: &'a Queue) -> ReplySource<'a> {
         let mut exchange = self.exchange(shared, Duration::ZERO);
         let aborted: &[u8] = if shared.dialect() == Dialect::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
-        Step::alone(async move {
+        ReplySource::alone(async move {
             let Some(watched) = self.take_watched(&exchange) else { return Ok(aborted.into()) };
             queue_target(&exchange, queue, Some(watched.target))
                 .inspect_err(|_| unwatch(&mut exchange, watched))?;

@@ -4,7 +4,7 @@ use super::{Applied, Failed, Found, Lifetime, refused};
 use crate::client::memcached::{is_plain_key, meta, meta_key, values};
 use crate::engine::keys::text;
 use crate::state::unix_ms;
-use crate::state::warm::write_back::Order;
+use crate::state::warm::write_back::KeyAction;
 use crate::store::entry::{Entry, Extras, Mark, Payload};
 use crate::upstream::{Dialect, Effect, Exchange, Expect, Pool, Target};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -63,10 +63,10 @@ pub(super) async fn apply(
     pool: &Rc<Pool>,
     target: &Target,
     key: &[u8],
-    order: &Order,
+    order: &KeyAction,
 ) -> Result<Applied, Failed> {
     let Some(word) = meta_key(key) else {
-        return Ok(if matches!(order, Order::Store(_)) { Applied::Unstorable } else { Applied::Done });
+        return Ok(if matches!(order, KeyAction::Store(_)) { Applied::Unstorable } else { Applied::Done });
     };
     let is_plain = is_plain_key(key);
     let ask = async |expect, pieces: &[&[u8]]| {
@@ -77,7 +77,7 @@ pub(super) async fn apply(
     };
     let mut applied = Applied::Done;
     match order {
-        Order::Expire(at) if let Some(exptime) = exptime(*at) => {
+        KeyAction::Expire(at) if let Some(exptime) = exptime(*at) => {
             let reply = if is_plain {
                 ask(Expect::Line, &[b"touch ", key, b" ", exptime.as_bytes()]).await?
             } else {
@@ -90,7 +90,7 @@ pub(super) async fn apply(
                 other => Err(refused(other)),
             };
         }
-        Order::Store(entry)
+        KeyAction::Store(entry)
             if let (Some(exptime), Ok(mut text)) = (exptime(entry.expires_at()), text(entry))
                 && !is_void(entry) =>
         {

@@ -6,7 +6,7 @@
 use super::{Applied, Failed, refused};
 use crate::engine::keys::text;
 use crate::ordered::CollectTree;
-use crate::state::warm::write_back::Order;
+use crate::state::warm::write_back::KeyAction;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::rdb;
 use crate::store::types::bloom::SCAN_BYTES;
@@ -26,17 +26,17 @@ pub(super) async fn apply(
     pool: &Rc<Pool>,
     target: &Target,
     key: &[u8],
-    order: &Order,
+    order: &KeyAction,
 ) -> Result<Applied, Failed> {
     let mut batch = Batch { pool, target, key, bytes: Vec::new(), len: 0 };
     let outcome = match order {
-        Order::Remove => batch.add(&[b"DEL", key]).run().await?,
-        Order::Expire(expires_at) => match batch.expire(*expires_at).run().await? {
+        KeyAction::Remove => batch.add(&[b"DEL", key]).run().await?,
+        KeyAction::Expire(expires_at) => match batch.expire(*expires_at).run().await? {
             // PERSIST replies 0 both for a missing key and for one without a TTL. Either way the server's state differed.
             Ok(Reply::Int(0)) => return Ok(Applied::Differs),
             outcome => outcome,
         },
-        Order::Steps { steps, expires_at, length: (measure, length) } => {
+        KeyAction::Steps { steps, expires_at, length: (measure, length) } => {
             for step in steps {
                 batch.add(&Vec::from_iter(step.as_args().iter()));
             }
@@ -44,7 +44,7 @@ pub(super) async fn apply(
             let is_same = matches!(outcome, Ok(Reply::Int(theirs)) if theirs == *length as i64);
             return Ok(if is_same { Applied::Done } else { Applied::Differs });
         }
-        Order::Store(entry) => match batch.store(entry).run().await? {
+        KeyAction::Store(entry) => match batch.store(entry).run().await? {
             Err(_) => batch.build(entry).await?,
             done => done,
         },

@@ -6,7 +6,7 @@ use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Waits;
 use crate::state::warm::ALL_SERVERS;
-use crate::state::warm::write_back::{Order, WriteBack};
+use crate::state::warm::write_back::{KeyAction, WriteBack};
 use crate::transaction::join_all;
 use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
@@ -135,7 +135,7 @@ async fn send(state: &Arc<State>, write_back: &mut WriteBack) -> Option<()> {
     }
     let count = match write_back.order {
         _ if write_back.is_unstorable => &counts.unfit,
-        Order::Remove => &counts.removals,
+        KeyAction::Remove => &counts.removals,
         _ => &counts.copies,
     };
     if !targets.is_empty() && write_back.failed_at.is_empty() && !write_back.differs {

@@ -3,7 +3,7 @@
 //! The clauses are read first, as the query depends on options that may come last. Then each name gets the number of its column.
 
 use super::expression::{self, Expression};
-use super::table::{Reducer, Stage, Step};
+use super::table::{Reducer, Stage, TableStep};
 use crate::command::search::property::Property;
 use crate::command::search::selection::{Common, Defaults, Parsed, Selection, read_limit};
 use crate::state::State;
@@ -287,7 +287,7 @@ impl Planner<'_> {
         let earlier_stages = self.stages.len();
         clauses.into_iter().try_for_each(|clause| self.add(clause))?;
         if self.stages.len() == earlier_stages {
-            self.end_stage(Step::Sort { keys: Vec::new(), offset: 0, count: usize::MAX });
+            self.end_stage(TableStep::Sort { keys: Vec::new(), offset: 0, count: usize::MAX });
         }
         Ok(())
     }
@@ -310,7 +310,7 @@ impl Planner<'_> {
                 let keys =
                     keys.into_iter().map(|(name, is_descending)| Ok((self.column(name)?, is_descending)));
                 let keys = keys.collect::<Result<_, String>>()?;
-                self.end_stage(Step::Sort { keys, offset, count: count.unwrap_or(SORTED_ROWS) });
+                self.end_stage(TableStep::Sort { keys, offset, count: count.unwrap_or(SORTED_ROWS) });
             }
             Clause::Group(names, reducers) => self.group(&names, &reducers)?,
         }
@@ -323,7 +323,7 @@ impl Planner<'_> {
         for reduce in all {
             reducers.push((reduce.reducer, reduce.source.map(|name| self.column(name)).transpose()?));
         }
-        self.end_stage(Step::Group { keys, reducers });
+        self.end_stage(TableStep::Group { keys, reducers });
         self.is_grouped = true;
         self.has_all_fields = false;
         self.numbers.clear();
@@ -335,7 +335,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn end_stage(&mut self, step: Step) {
+    fn end_stage(&mut self, step: TableStep) {
         self.stages.push(Stage { filters: std::mem::take(&mut self.filters), step });
     }
 

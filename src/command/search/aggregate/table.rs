@@ -15,11 +15,11 @@ use std::collections::btree_map::{BTreeMap, Entry};
 /// Filters, and the step after them that needs all rows before it can pass any on.
 pub(super) struct Stage {
     pub(super) filters: Vec<Expression>,
-    pub(super) step: Step,
+    pub(super) step: TableStep,
 }
 
 /// Its numbers are those of columns.
-pub(super) enum Step {
+pub(super) enum TableStep {
     Group {
         keys: Vec<usize>,
         reducers: Vec<(Reducer, Option<usize>)>,
@@ -115,12 +115,12 @@ impl Row {
 impl Stage {
     /// How many of its first rows it does not pass on.
     pub(super) fn skipped(&self) -> usize {
-        if let Step::Sort { offset, .. } = self.step { offset } else { 0 }
+        if let TableStep::Sort { offset, .. } = self.step { offset } else { 0 }
     }
 
     /// The most rows that it needs.
     fn needed(&self) -> usize {
-        if let Step::Sort { offset, count, .. } = self.step {
+        if let TableStep::Sort { offset, count, .. } = self.step {
             offset.saturating_add(count)
         } else {
             usize::MAX
@@ -128,7 +128,7 @@ impl Stage {
     }
 
     fn reducers(&self) -> impl Iterator<Item = Reducer> {
-        let all = if let Step::Group { reducers, .. } = &self.step { &**reducers } else { &[] };
+        let all = if let TableStep::Group { reducers, .. } = &self.step { &**reducers } else { &[] };
         all.iter().map(|(reducer, _)| *reducer)
     }
 
@@ -156,7 +156,7 @@ impl Table {
 
     /// The number of rows that its `stage` would pass on without a limit.
     pub(super) fn total(&self, stage: &Stage) -> usize {
-        if let Step::Group { .. } = stage.step { self.len() } else { self.offered }
+        if let TableStep::Group { .. } = stage.step { self.len() } else { self.offered }
     }
 
     /// Keeps its present bytes from counting against `maxmemory`, and returns them: a search must not evict what it finds.
@@ -179,8 +179,8 @@ impl Table {
         }
         self.offered += 1;
         match &stage.step {
-            Step::Group { keys, reducers } => row = group_of(row, keys, reducers),
-            Step::Sort { keys, .. } => {
+            TableStep::Group { keys, reducers } => row = group_of(row, keys, reducers),
+            TableStep::Sort { keys, .. } => {
                 sort(&mut row, keys)?;
                 let is_better = self.rows.last_key_value().is_some_and(|(worst, _)| row.rank < *worst);
                 if self.len() == stage.needed() && !is_better {

@@ -7,7 +7,7 @@
 //!
 //! Where little has been seen, a prior decides: hits grow with the count and fall with the age.
 
-use super::scope::{Order, Scope};
+use super::scope::{Ranking, Scope};
 use crate::state::State;
 use crate::state::keyspace::access::adaptive::{self, AGES, Adaptive, COUNTS, age_range, first_age};
 use crate::store::entry::Entry;
@@ -204,7 +204,7 @@ impl Model {
         for partition in (0..=u8::MAX).filter_map(|number| state.keyspace.try_enter(number)) {
             for (db, policy) in &policies {
                 all += partition.dbs[*db].len();
-                if policy.order == Order::Adaptive && partition.is_led() {
+                if policy.order == Ranking::Adaptive && partition.is_led() {
                     evictable += super::sample::evictable(&partition.dbs[*db], *policy);
                 }
             }

@@ -8,7 +8,7 @@
 //! Invariant: all candidates of a pool have the same policy, as the scores of different ones cannot be compared.
 
 use super::model::Sampler;
-use super::scope::{Order, Policy, Scope};
+use super::scope::{Policy, Ranking, Scope};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
@@ -133,7 +133,7 @@ pub(super) fn fill(
         for &Table { db, is_remains, policy, .. } in tables[chosen..].iter().chain(&tables[..chosen]) {
             let (keys, is_pinned) = partition.evictable(db);
             let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
-            let is_random = policy.order == Order::Random;
+            let is_random = policy.order == Ranking::Random;
             // Among many sessions, each further sample may take a walk through a whole table.
             if table.sessions() > table.len() - table.len() / wanted.max(2) {
                 wanted = 1;
@@ -179,13 +179,13 @@ fn offer_all(
 }
 
 /// How good a candidate `entry` is; `None` if only a [`Sampler`] can tell.
-pub(super) fn score(entry: &Entry, order: Order, clock: AccessClock, now_ms: i64) -> Option<u64> {
+pub(super) fn score(entry: &Entry, order: Ranking, clock: AccessClock, now_ms: i64) -> Option<u64> {
     Some(match order {
-        Order::Adaptive => return None,
-        Order::Lru => u64::from(AccessClock::idle_seconds(entry.clock(), now_ms)),
-        Order::Lfu => u64::from(255 - clock.frequency(entry.clock(), now_ms)),
-        Order::Ttl => entry.expires_at().map_or(0, |at_ms| u64::MAX - at_ms.max(0) as u64),
-        Order::Random => 0,
+        Ranking::Adaptive => return None,
+        Ranking::Lru => u64::from(AccessClock::idle_seconds(entry.clock(), now_ms)),
+        Ranking::Lfu => u64::from(255 - clock.frequency(entry.clock(), now_ms)),
+        Ranking::Ttl => entry.expires_at().map_or(0, |at_ms| u64::MAX - at_ms.max(0) as u64),
+        Ranking::Random => 0,
     })
 }
 

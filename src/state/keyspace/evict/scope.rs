@@ -29,7 +29,7 @@ pub(crate) enum Scope {
 
 /// The order in which a policy evicts entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum Ranking {
     Lru,
     Lfu,
     Adaptive,
@@ -42,7 +42,7 @@ pub(super) enum Order {
 pub(super) struct Policy {
     /// Whether only those that expire.
     pub volatile: bool,
-    pub order: Order,
+    pub order: Ranking,
 }
 
 impl Policy {
@@ -51,11 +51,11 @@ impl Policy {
         let name = POLICIES[state.caches.policy(&state.config, db)].as_bytes();
         let order = match name {
             // LRM differs in what it records as a use.
-            [.., b'l', b'r', b'u' | b'm'] => Order::Lru,
-            [.., b'i', b'v', b'e'] => Order::Adaptive,
-            [.., b'l', b'f', b'u'] => Order::Lfu,
-            [.., b't', b't', b'l'] => Order::Ttl,
-            [.., b'd', b'o', b'm'] => Order::Random,
+            [.., b'l', b'r', b'u' | b'm'] => Ranking::Lru,
+            [.., b'i', b'v', b'e'] => Ranking::Adaptive,
+            [.., b'l', b'f', b'u'] => Ranking::Lfu,
+            [.., b't', b't', b'l'] => Ranking::Ttl,
+            [.., b'd', b'o', b'm'] => Ranking::Random,
             _ => return None,
         };
         Some(Policy { volatile: name[0] == b'v', order })

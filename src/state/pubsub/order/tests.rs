@@ -5,7 +5,7 @@ use crate::state::pubsub::notice::Parts;
 /// An order, and the texts that it has delivered.
 #[derive(Default)]
 struct Node {
-    order: Order,
+    order: Sequencer,
     heard: Vec<String>,
 }
 
@@ -17,8 +17,8 @@ fn text_of(message: &Message) -> String {
     String::from_utf8(message.text.clone()).unwrap()
 }
 
-fn step(hold: u64) -> Step {
-    Step { holds: vec![hold], ..Step::default() }
+fn step(hold: u64) -> ReleasedRequest {
+    ReleasedRequest { holds: vec![hold], ..ReleasedRequest::default() }
 }
 
 impl Node {
@@ -36,7 +36,7 @@ impl Node {
         self.order.take(&notice, notice.publisher, by, &mut |message| self.heard.push(text_of(message)));
     }
 
-    fn release(&mut self, by: u64, steps: &[Step]) {
+    fn release(&mut self, by: u64, steps: &[ReleasedRequest]) {
         self.order.release(client(by), steps, 1, &mut |message| self.heard.push(text_of(message)));
     }
 }
@@ -49,8 +49,10 @@ fn a_pipeline_is_heard_in_its_order_and_holds_up_only_its_keys() {
     node.event(2, None, 30, "same key");
     node.event(3, None, 40, "other key");
     assert_eq!(node.heard, ["first", "other key"]);
-    let published =
-        Step { messages: vec![Message::published(Kind::Channel, b"c", b"second")], ..Step::default() };
+    let published = ReleasedRequest {
+        messages: vec![Message::published(Kind::Channel, b"c", b"second")],
+        ..ReleasedRequest::default()
+    };
     node.release(1, &[published]);
     assert_eq!(node.heard[2..], ["second"]);
     node.release(1, &[step(3)]);
@@ -66,9 +68,9 @@ fn an_event_that_nobody_expected_pulls_no_message_ahead() {
     node.event(1, Some(4), 10, "fourth");
     node.event(1, None, 10, "fifth");
     node.event(1, None, 10, "sixth");
-    let [first, last] = ["first", "last"].map(|text| Step {
+    let [first, last] = ["first", "last"].map(|text| ReleasedRequest {
         messages: vec![Message::published(Kind::Channel, b"c", text.as_bytes())],
-        ..Step::default()
+        ..ReleasedRequest::default()
     });
     node.release(1, &[first, step(2), step(4), last]);
     assert_eq!(node.heard, ["first", "second", "third", "fourth", "fifth", "sixth", "last"]);
@@ -81,7 +83,7 @@ fn the_parts_of_a_request_are_heard_in_the_order_of_its_keys() {
     node.event(1, Some(1), 20, "to");
     node.event(1, Some(1), 10, "from");
     let between = Message { cause: Cause::Publish(1), ..Message::published(Kind::Channel, b"c", b"between") };
-    node.release(1, &[Step { holds: vec![1], keys: vec![10, 20], messages: vec![between] }]);
+    node.release(1, &[ReleasedRequest { holds: vec![1], keys: vec![10, 20], messages: vec![between] }]);
     assert_eq!(node.heard, ["from", "between", "to"]);
 }
 
@@ -124,7 +126,7 @@ fn a_notice_whose_release_is_overdue_is_delivered() {
 
 #[test]
 fn a_notice_that_a_successor_sends_again_is_not_new() {
-    let mut order = Order::default();
+    let mut order = Sequencer::default();
     let is_new = |(partition, epoch, sequence)| {
         order.is_new(&Notice { entry: Some((partition, EntryId { epoch, sequence })), ..Notice::default() })
     };

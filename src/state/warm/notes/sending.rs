@@ -9,7 +9,7 @@ use crate::ordered::{CollectTree, VecSet};
 use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::plan::Phase;
 use crate::state::warm::record::{Outdated, Record, Remark};
-use crate::state::warm::write_back::{Change, Order, WriteBack};
+use crate::state::warm::write_back::{Change, KeyAction, WriteBack};
 use crate::store::db::Db;
 use crate::store::hasher::hash;
 use crate::store::table::Keyed;
@@ -81,10 +81,10 @@ impl Notes {
                 continue;
             }
             let (order, bytes) = match pending.life {
-                Some(life) if is_lost => (Order::Expire(life.expires_at), 0),
-                _ => Order::of(self.plan, change, entry, &key),
+                Some(life) if is_lost => (KeyAction::Expire(life.expires_at), 0),
+                _ => KeyAction::of(self.plan, change, entry, &key),
             };
-            let stays_here = entry.is_some() && matches!(order, Order::Remove);
+            let stays_here = entry.is_some() && matches!(order, KeyAction::Remove);
             if stays_here && !self.plan.copies {
                 self.sync_state = SyncState::Ahead;
             }

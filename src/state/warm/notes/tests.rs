@@ -2,7 +2,7 @@ use super::*;
 use crate::state::replication::effect::{Effect, Effects};
 use crate::state::warm::Receipts;
 use crate::state::warm::switch::Lag;
-use crate::state::warm::write_back::{Order, WriteBack};
+use crate::state::warm::write_back::{KeyAction, WriteBack};
 use crate::store::entry::{Entry, Extras, Payload};
 use crate::store::hasher::hash;
 use std::task::{Context, Waker};
@@ -59,10 +59,10 @@ impl Primary {
     fn confirm_next(&mut self) -> &'static str {
         let Some(write_back) = self.begin() else { return "nothing" };
         let order = match write_back.order {
-            Order::Remove => "remove",
-            Order::Expire(_) => "expire",
-            Order::Store(_) => "store",
-            Order::Steps { .. } => "steps",
+            KeyAction::Remove => "remove",
+            KeyAction::Expire(_) => "expire",
+            KeyAction::Store(_) => "store",
+            KeyAction::Steps { .. } => "steps",
         };
         self.finish(WriteBack { confirmed: vec![SERVER_ID], ..write_back });
         order

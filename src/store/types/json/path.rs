@@ -24,14 +24,14 @@ const SHORT_BYTES: usize = 1 << 10;
 /// A parsed path.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
-    steps: Vec<Step>,
+    steps: Vec<Segment>,
     is_legacy: bool,
     /// Its [`passes`]; none if it is static.
     passes: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum Segment {
     Names(Vec<String>),
     Indexes(Vec<i64>),
     Slice {
@@ -86,29 +86,29 @@ impl fmt::Display for PathError {
 }
 
 /// An estimate of how often `steps` may go over the same value.
-fn passes(steps: &[Step]) -> usize {
+fn passes(steps: &[Segment]) -> usize {
     /// A value is searched once for each of its ancestors that an earlier `..` has led to.
     const OF_DESCENDANTS: usize = 4;
     let of_union = |len: usize, distinct: usize| 1 + len - distinct + len / 16;
     steps.iter().rev().fold(1, |later: usize, step| match step {
-        Step::Names(names) if names.len() > 1 => {
+        Segment::Names(names) if names.len() > 1 => {
             later.saturating_mul(of_union(names.len(), names.iter().collect_tree::<BTreeSet<_>>().len()))
         }
-        Step::Indexes(indexes) if indexes.len() > 1 => {
+        Segment::Indexes(indexes) if indexes.len() > 1 => {
             // One that counts from the end may mean the same element as any other.
             let distinct: BTreeSet<_> = indexes.iter().filter(|index| **index >= 0).collect_tree();
             later.saturating_mul(of_union(indexes.len(), distinct.len().max(1)))
         }
-        Step::Descendants => later.saturating_mul(OF_DESCENDANTS),
-        Step::Filter(filter) => filter.passes().saturating_add(later - 1),
+        Segment::Descendants => later.saturating_mul(OF_DESCENDANTS),
+        Segment::Filter(filter) => filter.passes().saturating_add(later - 1),
         _ => later,
     })
 }
 
-fn are_static(steps: &[Step]) -> bool {
+fn are_static(steps: &[Segment]) -> bool {
     steps.iter().all(|step| match step {
-        Step::Names(names) => names.len() == 1,
-        Step::Indexes(indexes) => indexes.len() == 1,
+        Segment::Names(names) => names.len() == 1,
+        Segment::Indexes(indexes) => indexes.len() == 1,
         _ => false,
     })
 }
@@ -159,7 +159,7 @@ impl Path {
 
     /// The path of the parent and the last name, if the path ends with one.
     pub fn split_name(mut self) -> Option<(Path, String)> {
-        let Step::Names(mut names) = self.steps.pop()? else { return None };
+        let Segment::Names(mut names) = self.steps.pop()? else { return None };
         Some((self, names.pop()?))
     }
 

@@ -9,7 +9,7 @@ use super::checkpoint::Recording;
 use crate::store::defrag::Mover;
 use crate::store::journal::Journal;
 use crate::store::prefetch::{prefetch, prefetch_lines};
-use crate::store::table::Step;
+use crate::store::table::LookupStage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::ops::Bound;
@@ -140,14 +140,14 @@ impl Group {
     }
 
     /// Prefetches the data of one `step` on the way to the first consumer and to the newest pending entries.
-    pub(super) fn approach(&self, step: Step) {
+    pub(super) fn approach(&self, step: LookupStage) {
         // A B-tree does not tell where its nodes are, but the loads of a walk overlap with those of the next walks.
         match step {
-            Step::Table | Step::Segment => prefetch_lines(std::ptr::from_ref(self).cast(), 2),
-            Step::Place => {
+            LookupStage::Table | LookupStage::Segment => prefetch_lines(std::ptr::from_ref(self).cast(), 2),
+            LookupStage::Place => {
                 black_box((self.consumers.first_key_value(), self.pending.last_key_value()));
             }
-            Step::Item => {
+            LookupStage::Item => {
                 if let Some((name, consumer)) = self.consumers.first_key_value() {
                     prefetch(name.as_ptr());
                     prefetch(std::ptr::from_ref(consumer).cast());

@@ -1,7 +1,7 @@
 //! The conditions of `[?(...)]`. An operand may have many values; a comparison holds if it does for any pair of them.
 
 use super::select::Search;
-use super::{Budget, PathError, Step, VISIT_NS, are_static, passes};
+use super::{Budget, PathError, Segment, VISIT_NS, are_static, passes};
 use crate::process::thread_cpu_ns;
 use crate::store::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
@@ -30,8 +30,8 @@ pub(super) enum Filter {
 #[derive(Clone, Debug)]
 pub(super) enum Term {
     Literal(Json),
-    Current(Vec<Step>),
-    Root(Vec<Step>),
+    Current(Vec<Segment>),
+    Root(Vec<Segment>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

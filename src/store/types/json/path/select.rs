@@ -1,7 +1,7 @@
 //! Finds the matches of a path, depth first. Only filters recurse, and their nesting is limited.
 
 use super::filter::Pattern;
-use super::{Budget, Forecast, PathError, Step};
+use super::{Budget, Forecast, PathError, Segment};
 use crate::store::types::json::node::Items;
 use crate::store::types::json::{Json, Kind, Node};
 use smallvec::SmallVec;
@@ -17,7 +17,7 @@ pub(super) struct Search<'a, 'b> {
 /// A step that is being applied to a value.
 struct Frame<'a, 'p> {
     /// This step and those after it.
-    steps: &'p [Step],
+    steps: &'p [Segment],
     value: Node<'a>,
     depth: usize,
     /// The names or indexes of the step that are left, or else the positions of the `items`.
@@ -32,14 +32,14 @@ fn position(index: i64, len: usize) -> usize {
 }
 
 impl<'a, 'p> Frame<'a, 'p> {
-    fn new(steps: &'p [Step], value: Node<'a>, depth: usize) -> Frame<'a, 'p> {
+    fn new(steps: &'p [Segment], value: Node<'a>, depth: usize) -> Frame<'a, 'p> {
         let left = match (&steps[0], value.kind()) {
-            (Step::Names(names), Kind::Object) => 0..names.len(),
-            (Step::Indexes(indexes), Kind::Array) => 0..indexes.len(),
-            (&Step::Slice { start, end, .. }, Kind::Array) => {
+            (Segment::Names(names), Kind::Object) => 0..names.len(),
+            (Segment::Indexes(indexes), Kind::Array) => 0..indexes.len(),
+            (&Segment::Slice { start, end, .. }, Kind::Array) => {
                 position(start, value.len())..position(end, value.len())
             }
-            (Step::All | Step::Descendants | Step::Filter(_), _) => 0..value.len(),
+            (Segment::All | Segment::Descendants | Segment::Filter(_), _) => 0..value.len(),
             _ => 0..0,
         };
         Frame {
@@ -61,7 +61,7 @@ impl<'a, 'b> Search<'a, 'b> {
     /// What `steps` lead to from `value`.
     pub fn collect<'t>(
         &mut self,
-        steps: &[Step],
+        steps: &[Segment],
         value: Node<'a>,
     ) -> Result<SmallVec<[Node<'t>; 1]>, PathError>
     where
@@ -80,7 +80,7 @@ impl<'a, 'b> Search<'a, 'b> {
     /// Visits what `steps` lead to from `value`, while `visit` returns true.
     pub fn run(
         &mut self,
-        mut steps: &[Step],
+        mut steps: &[Segment],
         mut value: Node<'a>,
         visit: &mut dyn FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
@@ -95,7 +95,7 @@ impl<'a, 'b> Search<'a, 'b> {
                 }
             } else if value.is_container() {
                 frames.push(Frame::new(steps, value, place.len()));
-                if let [Step::Descendants, rest @ ..] = steps {
+                if let [Segment::Descendants, rest @ ..] = steps {
                     frames.push(Frame::new(rest, value, place.len()));
                 }
             }
@@ -104,7 +104,7 @@ impl<'a, 'b> Search<'a, 'b> {
                 if let Some((position, item)) = self.next(frame)? {
                     place.truncate(frame.depth);
                     place.push(position);
-                    let is_done = !matches!(frame.steps[0], Step::Descendants);
+                    let is_done = !matches!(frame.steps[0], Segment::Descendants);
                     break (&frame.steps[usize::from(is_done)..], item);
                 }
                 frames.pop();
@@ -130,19 +130,19 @@ impl<'a, 'b> Search<'a, 'b> {
             // A lookup may scan a block.
             let lookup = 1 + len.min(128) / 8;
             let (cost, found) = match &frame.steps[0] {
-                Step::Names(names) => {
+                Segment::Names(names) => {
                     (lookup + names[nth].len() / 256, frame.value.member(names[nth].as_bytes()))
                 }
-                Step::Indexes(indexes) => {
+                Segment::Indexes(indexes) => {
                     let position = position(indexes[nth], len);
                     (lookup, frame.value.item(position).map(|item| (position, item.value)))
                 }
-                Step::All | Step::Descendants | Step::Slice { stride: 1, .. } => (1, in_turn()),
-                Step::Slice { stride, .. } => {
+                Segment::All | Segment::Descendants | Segment::Slice { stride: 1, .. } => (1, in_turn()),
+                Segment::Slice { stride, .. } => {
                     frame.left.start = nth.saturating_add(*stride);
                     (lookup, frame.value.item(nth).map(|item| (nth, item.value)))
                 }
-                Step::Filter(filter) => match in_turn() {
+                Segment::Filter(filter) => match in_turn() {
                     Some(found) if filter.holds(found.1, self)? => (1, Some(found)),
                     _ => (1, None),
                 },

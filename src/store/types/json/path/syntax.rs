@@ -4,7 +4,7 @@
 //! for there. Punctuation does not count, so that position may lie before the mistake.
 
 use super::filter::{Filter, Operator, Pattern, Term};
-use super::{Budget, MAX_NESTING, PathError, Step};
+use super::{Budget, MAX_NESTING, PathError, Segment};
 use crate::store::types::json::{Json, Number};
 
 /// The maximum size of all compiled regular expressions of a path, in bytes.
@@ -55,7 +55,7 @@ const OPERATORS: [(&str, Operator); 7] = [
 ];
 
 /// The steps of a path that starts with `$`.
-pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Step>, PathError> {
+pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Segment>, PathError> {
     let mut parser = Parser { text, at: 1, ..Parser::default() };
     let steps = parser.steps();
     let end = parser.expect(Expected::End, |parser| parser.rest().is_empty().then_some(()));
@@ -141,13 +141,13 @@ impl<'a> Parser<'a> {
     }
 
     /// What follows `$` or `@`. The first name needs no dot.
-    fn steps(&mut self) -> Vec<Step> {
+    fn steps(&mut self) -> Vec<Segment> {
         let mut steps = Vec::new();
         let mut next = self.expect(Expected::FirstStep, |parser| {
             parser.bare().map(|step| (false, step)).or_else(|| parser.step())
         });
         while let Some((descends, step)) = next {
-            steps.extend(descends.then_some(Step::Descendants));
+            steps.extend(descends.then_some(Segment::Descendants));
             steps.push(step);
             next = self.attempt(Self::step);
         }
@@ -155,49 +155,50 @@ impl<'a> Parser<'a> {
     }
 
     /// Whether a step starts with `..`, and the step.
-    fn step(&mut self) -> Option<(bool, Step)> {
+    fn step(&mut self) -> Option<(bool, Segment)> {
         let descends = self.expect(Expected::NextStep, |parser| parser.token("..")).is_some();
         let bare = if descends || self.token(".").is_some() { self.bare() } else { None };
         Some((descends, bare.or_else(|| self.brackets())?))
     }
 
-    fn bare(&mut self) -> Option<Step> {
+    fn bare(&mut self) -> Option<Segment> {
         let name = self.expect(Expected::Name, |parser| {
             let name =
                 parser.take_while(|byte| byte.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(byte));
-            (!name.is_empty()).then(|| Step::Names(vec![name.to_owned()]))
+            (!name.is_empty()).then(|| Segment::Names(vec![name.to_owned()]))
         });
         name.or_else(|| self.star())
     }
 
-    fn star(&mut self) -> Option<Step> {
-        self.expect(Expected::Star, |parser| parser.token("*")).map(|()| Step::All)
+    fn star(&mut self) -> Option<Segment> {
+        self.expect(Expected::Star, |parser| parser.token("*")).map(|()| Segment::All)
     }
 
-    fn brackets(&mut self) -> Option<Step> {
+    fn brackets(&mut self) -> Option<Segment> {
         let comma = |parser: &mut Self| parser.token(",");
         self.token("[")?;
         let step = match self.token("?") {
-            Some(()) => Step::Filter(Box::new(self.filter()?)),
+            Some(()) => Segment::Filter(Box::new(self.filter()?)),
             None => self
                 .expect(Expected::Slice, Self::slice)
-                .or_else(|| self.list(comma, Self::integer).map(Step::Indexes))
+                .or_else(|| self.list(comma, Self::integer).map(Segment::Indexes))
                 .or_else(|| {
-                    self.expect(Expected::Names, |parser| parser.list(comma, Self::string)).map(Step::Names)
+                    self.expect(Expected::Names, |parser| parser.list(comma, Self::string))
+                        .map(Segment::Names)
                 })
                 .or_else(|| self.star())?,
         };
         self.token("]").map(|()| step)
     }
 
-    fn slice(&mut self) -> Option<Step> {
+    fn slice(&mut self) -> Option<Segment> {
         let start = self.integer().unwrap_or(0);
         self.token(":")?;
         let end = self.integer().unwrap_or(i64::MAX);
         let positive =
             |parser: &mut Self| usize::try_from(parser.integer()?).ok().filter(|stride| *stride > 0);
         let stride = self.token(":").and_then(|()| self.expect(Expected::Stride, positive));
-        Some(Step::Slice { start, end, stride: stride.unwrap_or(1) })
+        Some(Segment::Slice { start, end, stride: stride.unwrap_or(1) })
     }
 
     /// An integer, which saturates.
