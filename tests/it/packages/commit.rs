@@ -43,7 +43,7 @@ fn a_new_commit_reaches_the_program_and_spares_the_library() {
     }
     let dir = TempDir::new().expect("a directory");
     let manifest = format!(
-        "package = {{ name = 'tiny', edition = '2024' }}\ndependencies.shoal-commit.path = '{ROOT}/commit'\n[workspace]"
+        "package = {{ name = 'tiny', edition = '2024' }}\ndependencies.shoal-commit.path = '{ROOT}/packages/commit'\n[workspace]"
     );
     let main = r#"fn main() { print!("{}", shoal_commit::commit!().unwrap_or("none")) }"#;
     fs::create_dir(dir.join("src")).expect("a directory");
