@@ -140,8 +140,10 @@ impl Usage {
 
     fn count(&self, partition: &mut Partition, counted: u64) {
         let Some(added) = &mut partition.added else { return };
-        added.bytes.resize(partition.dbs.count(), 0);
-        partition.dbs.weigh(counted, |db, bytes| {
+        // Not all that there may be: a gateway allows for 16,384 in each partition.
+        let count = added.bytes.len().max(partition.dbs.used().count());
+        added.bytes.resize(count, 0);
+        partition.dbs.weigh(counted, count, |db, bytes| {
             let growth = bytes.wrapping_sub(std::mem::replace(&mut added.bytes[db], bytes));
             if growth != 0 {
                 self.add(db.min(MAX_CACHES), growth);

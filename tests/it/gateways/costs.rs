@@ -34,6 +34,18 @@ fn gateways_are_listed_apart_and_leave_nothing_behind() {
     }
 }
 
+/// Each partition had a counter for every database that there might be, which took 32 MB.
+#[test]
+fn named_caches_and_compression_cost_a_gateway_no_memory() {
+    let cluster = Cluster::start_with(3, &["--cache", "pages db=1 maxmemory=10mb", "--compression", "yes"]);
+    let gateway = gateway(&cluster, &[]);
+    assert_eq!(says(&mut gateway.connect(), "SET k v"), "+OK");
+    let cycles = figure(&gateway, "eventloop_cycles");
+    cluster
+        .await_that("it has done its housekeeping", || figure(&gateway, "eventloop_cycles") > cycles + 100);
+    assert!(figure(&gateway, "used_memory") < 8 << 20);
+}
+
 #[test]
 fn a_gateway_that_ends_or_hangs_keeps_no_lock_and_takes_no_job() {
     let cluster = Cluster::start(3);

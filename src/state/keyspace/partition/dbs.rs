@@ -136,8 +136,9 @@ impl Dbs {
     }
 
     /// Tells `weighed` the numbers and the bytes of those in the set `counted` that may have changed since they were last weighed.
-    pub(crate) fn weigh(&mut self, counted: u64, mut weighed: impl FnMut(usize, usize)) {
-        let (wanted, count) = (counted & self.unweighed, self.count());
+    /// Only the first `count` can have had any bytes.
+    pub(crate) fn weigh(&mut self, counted: u64, count: usize, mut weighed: impl FnMut(usize, usize)) {
+        let wanted = counted & self.unweighed;
         self.unweighed &= !counted;
         for first in caches::members(wanted).take_while(|first| *first < count) {
             for number in first..if first == MAX_CACHES { count } else { first + 1 } {
@@ -193,7 +194,7 @@ mod tests {
     fn a_change_is_weighed_once_its_database_is_counted_and_a_read_never() {
         let weighed = |dbs: &mut Dbs, counted| {
             let mut numbers = Vec::new();
-            dbs.weigh(counted, |number, _| numbers.push(number));
+            dbs.weigh(counted, dbs.count(), |number, _| numbers.push(number));
             numbers
         };
         let mut dbs = Dbs::new(3);
