@@ -3,6 +3,7 @@ using System.Collections.Concurrent;
 using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
+using System.Text.Json.Nodes;
 using Microsoft.Extensions.Logging;
 
 namespace Shoal.Cache.Tests;
@@ -42,7 +43,9 @@ internal sealed class Sorted
 
     public int Count { get; private set; }
 
-    public static Sorted Of(int count) => new() { Count = count };
+    public JsonNode? Extra { get; private set; }
+
+    public static Sorted Of(int count) => new() { Count = count, Extra = count };
 }
 
 internal sealed record Document(string[] Words)
@@ -109,7 +112,7 @@ internal static class HybridTests
         var basket = new Basket { Items = { 1, 2 }, Size = new(3, "cm") };
         foreach (var (cache, loaded) in new[] { (f.Hybrid(0), basket), (f.Hybrid(1), new Basket()) })
             That(await cache.Load("basket", loaded) is { Items: [1, 2], Size: { Width: 3, Area: 9, Unit: "cm" } });
-        Equal(7, (await f.Hybrid().Load("sorted", Sorted.Of(7))).Count);
+        That(await f.Hybrid().Load("sorted", Sorted.Of(7)) is { Count: 7, Extra: not null });
         That(await f.Hybrid().Load("document", new Document(["net"])) is { Label: "text" } document && document.Index.Contains("NET"));
     }
 

@@ -1,8 +1,6 @@
 using System.Buffers;
-using System.Collections;
 using System.Reflection;
 using System.Text.Json;
-using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
 using Microsoft.Extensions.Caching.Hybrid;
 using Microsoft.Extensions.Logging;
@@ -63,30 +61,32 @@ internal static class ReadOnlyMembers
     public static JsonSerializerOptions FilledBy(JsonSerializerOptions options)
     {
         var resolver = options.TypeInfoResolver ?? new DefaultJsonTypeInfoResolver();
-        return new(options) { TypeInfoResolver = resolver.WithAddedModifier(AddSetters) };
+        return new(options) { TypeInfoResolver = resolver.WithAddedModifier(type => AddSetters(type, resolver)) };
     }
 
-    private static void AddSetters(JsonTypeInfo type)
+    private static void AddSetters(JsonTypeInfo type, IJsonTypeInfoResolver resolver)
     {
         foreach (var member in type.Properties)
         {
             // A member that is ignored has no getter either.
-            if (member is not { Get: { } get, Set: null, AssociatedParameter: null } || IsAbstract(member.PropertyType))
+            if (member is not { Get: { } get, Set: null, AssociatedParameter: null } || !CanBeRead(member, resolver))
                 continue;
             if (SetterOf(member.AttributeProvider) is not { } set)
                 continue;
+            var isAlwaysSet = member.PropertyType.IsValueType || member.CustomConverter is not null;
             string JsonOf(object? value) => JsonSerializer.Serialize(value, member.PropertyType, type.Options);
             member.Set = (owner, value) =>
             {
                 // What the constructor has made may have more than JSON tells, such as the comparer of a set.
-                if (get(owner) is not { } present || member.PropertyType.IsValueType || JsonOf(present) != JsonOf(value))
+                if (isAlwaysSet || get(owner) is not { } present || JsonOf(present) != JsonOf(value))
                     set(owner, value);
             };
         }
     }
 
-    private static bool IsAbstract(Type type) =>
-        type.IsAbstract && !type.IsAssignableTo(typeof(IEnumerable)) && !type.IsDefined(typeof(JsonAttribute), inherit: false);
+    private static bool CanBeRead(JsonPropertyInfo member, IJsonTypeInfoResolver resolver) =>
+        !member.PropertyType.IsAbstract || member.CustomConverter is not null ||
+        resolver.GetTypeInfo(member.PropertyType, member.Options) is not { Kind: JsonTypeInfoKind.Object, CreateObject: null, PolymorphismOptions: null };
 
     private static Action<object, object?>? SetterOf(ICustomAttributeProvider? member) => member switch
     {
