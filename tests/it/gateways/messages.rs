@@ -104,8 +104,10 @@ mod long {
             .iter_mut()
             .for_each(|it| assert!(says(it, "SUBSCRIBE __keyevent@0__:set").ends_with(":1]")));
         let [slow, fast] = [0, 1].map(|node| key_at(&cluster.nodes[node], "key"));
-        assert_eq!(says(&mut cluster.nodes[0].connect(), "CLIENT PAUSE 60000 WRITE"), "+OK");
         let mut writer = gateways[0].connect();
+        // The writes are to meet open links.
+        assert_eq!(says(&mut writer, &format!("MGET {slow} {fast}")), "[nil nil]");
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "CLIENT PAUSE 60000 WRITE"), "+OK");
         writer.send_raw(format!("SET {slow} 1\r\nSET {fast} 1\r\n").as_bytes()).expect("sent");
         let mut reader = cluster.nodes[1].connect();
         cluster
