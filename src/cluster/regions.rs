@@ -52,7 +52,7 @@ pub(crate) struct Regions {
     pub(crate) moves: BTreeMap<usize, u64>,
 }
 
-/// A step, and the partitions that it concerns.
+/// A change of the regions, and the partitions that it concerns.
 #[derive(Debug)]
 pub(crate) struct RegionChange {
     pub(crate) before: Regions,

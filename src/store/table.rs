@@ -45,7 +45,7 @@ impl Keyed for Box<[u8]> {
 }
 
 /// The memory accesses of a lookup in a [`Table`], in order. Each address is found in the data of the
-/// previous step.
+/// previous stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupStage {
     /// The table itself.
@@ -301,9 +301,9 @@ impl<T: Keyed> Table<T> {
         }
     }
 
-    /// Prefetches the data of one `step` of the lookup of hash `h`. The previous steps must have completed.
-    pub fn approach(&self, step: LookupStage, h: u32) {
-        match step {
+    /// Prefetches the data of one `stage` of the lookup of hash `h`. The previous stages must have completed.
+    pub fn approach(&self, stage: LookupStage, h: u32) {
+        match stage {
             LookupStage::Table => prefetch(std::ptr::from_ref(self).cast()),
             LookupStage::Segment => prefetch(self.segments.as_ptr().wrapping_add(self.segment_of(h)).cast()),
             LookupStage::Place => self.prefetch(h),

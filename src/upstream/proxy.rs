@@ -1,7 +1,7 @@
 //! Proxy mode: has the servers of a database answer a connection's requests.
 //!
-//! Each request becomes a [`ReplySource`]. Most steps send what they need at once, so that a whole pipeline takes one round
-//! trip. A step that needs several runs alone, between those before and after it.
+//! Each request becomes a [`ReplySource`]. Most send what they need at once, so that a whole pipeline takes one round
+//! trip. One that needs several runs alone, between those before and after it.
 //!
 //! Invariant: every request gets one reply, at its place in the output.
 

@@ -71,6 +71,7 @@ impl<'a> Keys<'a> {
     pub(crate) fn send_encoded(&mut self, key: &[u8], encoded: Option<Vec<u8>>) {
         if let Some(encoded) = encoded.filter(|_| self.state.writes_effects()) {
             let db = self.db;
+            self.count_unsent(encoded.len());
             self.enter(key).0.note_states_with(db, key, encoded);
         }
     }
@@ -144,7 +145,9 @@ impl<'a> Keys<'a> {
         let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
 
         if !self.held[at].1.is_followed() {
-            return self.held[at].1.note_command(db, now_ms, args);
+            let mut bytes = 0;
+            self.held[at].1.note_command(db, now_ms, args.inspect(|word| bytes += word.len()));
+            return self.count_unsent(bytes);
         }
         let args = OwnedArgs::from_iter(args);
         if table::find(args.as_args()).is_ok_and(|row| self.export_command(at, row.command, args.as_args())) {
@@ -152,6 +155,7 @@ impl<'a> Keys<'a> {
         } else {
             self.held[at].1.note_states();
         }
+        self.count_unsent(args.as_args().extent());
     }
 
     /// Lets replicas run a `command` that makes the latest change of its key, if they would otherwise be sent a long string.
@@ -204,8 +208,16 @@ impl<'a> Keys<'a> {
                 }
             }
         }
-        if values_bytes > crate::memory::SMALL_BYTES {
-            self.rare().unsent_bytes += values_bytes;
+        self.count_unsent(values_bytes);
+    }
+
+    /// Counts an effect of so many `bytes` against the memory of later commands of the same transaction or script.
+    #[inline]
+    fn count_unsent(&mut self, bytes: usize) {
+        /// Shorter ones are hardly longer than their requests, which are counted already.
+        const LEAST_BYTES: usize = 4 << 10;
+        if bytes > LEAST_BYTES {
+            self.rare().unsent_bytes += bytes;
         }
     }
 

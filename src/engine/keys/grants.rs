@@ -87,15 +87,16 @@ impl Grants<'_> {
 
     /// Memory for a command that allocates `bytes` itself, and gives a key a value of `stored` bytes.
     fn for_change(self, bytes: usize, stored: usize) -> Result<Account, CmdError> {
-        if bytes.max(stored) <= SMALL_BYTES || self.is_settled() {
+        let unsent = if stored > 0 { self.unsent_bytes } else { 0 };
+        if bytes.max(stored + unsent) <= SMALL_BYTES || self.is_settled() {
             return Ok(Account::default());
         }
         let is_sent = self.sends_values && self.state.writes_effects();
         // The value is encoded before it becomes an effect. The buffer with the earlier ones may move as it grows.
         let copies = self.state.copies_of_a_change();
-        let sent = if is_sent && stored > 0 { stored * (1 + copies) + self.unsent_bytes * copies } else { 0 };
+        let sent = if is_sent { stored * (1 + copies) + unsent * copies } else { 0 };
         let fits_elsewhere = if is_sent {
-            self.state.fits_at_other_nodes(stored + self.unsent_bytes)
+            self.state.fits_at_other_nodes(stored + unsent)
         } else {
             self.state.replays_at_other_nodes(bytes.min(stored))
         };

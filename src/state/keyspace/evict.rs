@@ -329,9 +329,6 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     } else {
         usize::MAX
     };
-    if found > ceiling {
-        eviction.made_up_ms.store(now_ms, Relaxed);
-    }
     let borne = if is_borne { ceiling.min(by_all + evictor.borne) } else { 0 };
     let wanted = found.saturating_sub(borne);
     if wanted == 0 {
@@ -348,6 +345,10 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let is_enough = |freed: i64| freed >= own || excess() <= borne;
     let (Freed { bytes: freed, notified }, mut room) =
         evict(state, stats, now_ms, &mut evictor.pool, scope, None, is_enough);
+    // Not if it has no keys of its own left: it then asks for all of its excess, which must not be repeated before the answer.
+    if found > ceiling && room != Room::None {
+        eviction.made_up_ms.store(now_ms, Relaxed);
+    }
     let left = excess();
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
     let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);

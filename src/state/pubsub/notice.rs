@@ -35,7 +35,7 @@ pub struct Message {
 pub(crate) enum Cause {
     /// An event of the key with this fingerprint.
     Event(u64),
-    /// PUBLISH, once the request had used so many of the [keys of its step](ReleasedRequest::keys).
+    /// PUBLISH, once the request had used so many of [its keys](ReleasedRequest::keys).
     Publish(usize),
 }
 

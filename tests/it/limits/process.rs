@@ -132,21 +132,21 @@ fn a_copy_that_does_not_fit_is_not_begun() {
 /// Each command had room for its own copies, but the log got those of all commands at once.
 #[test]
 fn the_values_that_a_transaction_has_stored_count_until_it_ends() {
-    let node = capped(400, &["--appendonly", "yes"]);
-    let client = &mut node.connect();
-    for number in 0..10 {
-        assert_eq!(
-            client.call(&["SADD", "set", &number.to_string().repeat(1 << 20)]).unwrap(),
-            Value::Int(1)
-        );
+    for (member_bytes, commands) in [(1 << 20, 40), (20_000, 1500)] {
+        let node = capped(400, &["--appendonly", "yes"]);
+        let client = &mut node.connect();
+        for number in 0..10 {
+            let member = number.to_string().repeat(member_bytes);
+            assert_eq!(client.call(&["SADD", "set", &member]).unwrap(), Value::Int(1));
+        }
+        client.line("MULTI").unwrap();
+        (0..commands).for_each(|_| drop(client.line("SUNIONSTORE new set none").unwrap()));
+        let replies = client.line("EXEC").unwrap();
+        assert_eq!(replies.items()[0], Value::Int(10));
+        assert_out_of_memory(&replies.items()[commands - 1], "the last command");
+        let peak_mb = super::campaign::peak_mb(&node).expect("it runs");
+        assert!(peak_mb < 236, "{peak_mb} MB are beyond its memory limit");
     }
-    client.line("MULTI").unwrap();
-    (0..40).for_each(|_| drop(client.line("SUNIONSTORE new set none").unwrap()));
-    let replies = client.line("EXEC").unwrap();
-    assert_eq!(replies.items()[0], Value::Int(10));
-    assert_out_of_memory(&replies.items()[39], "the last command");
-    let peak_mb = super::campaign::peak_mb(&node).expect("it runs");
-    assert!(peak_mb < 236, "{peak_mb} MB are beyond its memory limit");
 }
 
 #[test]
