@@ -140,10 +140,11 @@ impl Producers {
     /// Approximate allocated bytes.
     pub fn allocated_bytes(&self) -> usize {
         let of_message = |(name, _): &Message| size_of::<Message>() + name.len().max(16);
-        let of_producer = |(name, messages): (&Box<[u8]>, &VecDeque<Message>)| {
-            name.len() + 64 + messages.iter().map(of_message).sum::<usize>()
-        };
-        size_of::<Producers>() + self.messages.iter().map(of_producer).sum::<usize>()
+        let mut bytes = size_of::<Producers>();
+        for (name, messages) in &self.messages {
+            bytes += name.len() + 64 + messages.iter().map(of_message).sum::<usize>();
+        }
+        bytes
     }
 
     /// Messages added before this time are no longer remembered at `now_ms`.
