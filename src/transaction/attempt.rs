@@ -158,11 +158,11 @@ pub(super) struct Attempt {
     pub has_shared_rounds: bool,
     /// Set if the attempt combines several requests of a pipeline.
     pub budget: Option<Budget>,
-    /// Whether its changes may be lost in part by a power cut, as they belong to requests of one partition each.
+    /// True if it combines requests that use one partition each: see [`Work::Divisible`].
     pub is_divisible: bool,
-    /// At how many keys the next step of a SCAN looks at least.
-    scan_looks: usize,
-    /// If it is combined: the keys that each script has named, which has used undeclared ones.
+    /// The minimum COUNT for the next step of a SCAN.
+    min_scan_count: usize,
+    /// If it is combined: for each script that has strayed, the keys that its commands have named.
     pub used_by_strays: Vec<UsedKeys>,
     /// The keys that its commands have named.
     pub used: UsedKeys,
@@ -265,7 +265,7 @@ impl Attempt {
             has_shared_rounds: false,
             budget: None,
             is_divisible: false,
-            scan_looks: 0,
+            min_scan_count: 0,
             used_by_strays: Vec::new(),
             used: UsedKeys::default(),
             messages: Messages::default(),

@@ -86,7 +86,8 @@ pub struct Coordinator<'a> {
     /// The proxy client that the commands run with.
     client: Box<Client>,
     proto: Proto,
-    /// Whether the request has a command like SELECT or AUTH. It then ends its batch, so its keyless commands can run with the connection.
+    /// Whether the request has a command like SELECT or AUTH. The connection then runs no later request meanwhile, so
+    /// keyless commands can run with the real client instead of the proxy.
     uses_connection: bool,
     /// The locks that earlier attempts have needed. The next one takes them from the start.
     learned: Locks,
@@ -102,7 +103,7 @@ pub struct Coordinator<'a> {
     may_postpone: bool,
     foresight: Foresight,
     /// The replies of keyless commands, by their index in the request. These cannot be undone, so a retry reuses their
-    /// replies, and what they have made of the requester.
+    /// replies. If the request `uses_connection`, each comes with the requester as that command has left it.
     keyless_replies: BTreeMap<usize, (Vec<u8>, Option<Requester>)>,
     /// How many commands the monitors have been shown.
     shown: usize,
@@ -156,7 +157,7 @@ impl<'a> Coordinator<'a> {
         Coordinator::new(net, client, requester)
     }
 
-    /// Has the next commands run for this `requester`.
+    /// Replaces the proxy client, so that the next commands run as this `requester`.
     fn act_for(&mut self, requester: &Requester) {
         *self.client = requester.proxy(&self.origin.net.worker().state, self.connection);
         self.proto = requester.proto;
@@ -228,7 +229,7 @@ impl<'a> Coordinator<'a> {
                     out.null_array();
                     return self.conclude(request, out.take_bytes(), 0);
                 }
-                // Only an attempt under locks can give its results up.
+                // The results may be too large for an ordered attempt, which cannot drop them and start again.
                 Abort::Paused if was_ordered => self.may_order = false,
                 Abort::Paused if has_awaited_memory => {}
                 Abort::Paused => Box::pin(self.origin.pause(self.connection, PAUSED_DELAY)).await,
@@ -312,9 +313,10 @@ impl<'a> Coordinator<'a> {
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
         let results = self.run_commands(attempt, request, has_waited).await?;
-        if let Some(request) =
-            attempt.would_wait.take().map(|would| would.request).or_else(|| self.withdrawn(request))
-        {
+        if let Some(would_wait) = attempt.would_wait.take() {
+            return Ok(Outcome::Waits { request: would_wait.request });
+        }
+        if let Some(request) = self.withdrawn(request) {
             return Ok(Outcome::Waits { request });
         }
         // A blocking request is dropped when its client disconnects, which must not interrupt the commit.
@@ -496,7 +498,7 @@ impl<'a> Coordinator<'a> {
         row: &'static Row,
         args: Args<'_>,
     ) -> Result<Vec<u8>, Abort> {
-        if let Some(reply) = self.pass_keyless(index) {
+        if let Some(reply) = self.adopt_keyless_result(index) {
             return Ok(reply.to_vec());
         }
         let worker = Rc::clone(self.origin.net.worker());
@@ -530,7 +532,7 @@ impl<'a> Coordinator<'a> {
         } else if messages.is_empty() {
             let changed = self.uses_connection.then(|| Requester::of(self.connection, out.proto));
             self.keyless_replies.insert(index, (reply.clone(), changed));
-            self.pass_keyless(index);
+            self.adopt_keyless_result(index);
         }
         for message in &mut messages {
             attempt.messages.place(message);
@@ -539,8 +541,8 @@ impl<'a> Coordinator<'a> {
         Ok(reply)
     }
 
-    /// If the keyless command at `index` has run, goes on as it has left the connection, and returns its reply.
-    fn pass_keyless(&mut self, index: usize) -> Option<&[u8]> {
+    /// If the keyless command at `index` has already run, adopts the requester that it has left, and returns its reply.
+    fn adopt_keyless_result(&mut self, index: usize) -> Option<&[u8]> {
         if let Some(changed) = self.keyless_replies.get(&index)?.1.clone() {
             self.act_for(&changed);
         }

@@ -1,8 +1,10 @@
 //! Which commands of a script are only queued, so that the script goes on without a round trip.
 //!
-//! A command whose reply the script drops is expected not to fail. In a loop in which a command on one key has given
-//! the same number again and again, as `n = n + redis.call('DEL', key)` does, it is expected to give that once more. The same goes
-//! for nil, and for the scripts of a pipeline, as when each checks that its job has no lock.
+//! - If the script ignores a reply, the command is expected not to fail.
+//! - If a command on one key has returned the same number or nil many times in a row, it is expected to do so again.
+//!   That happens in loops such as `n = n + redis.call('DEL', key)`, and across the combined scripts of a pipeline, for
+//!   example if each checks that its job has no lock.
+//!
 //! The participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
 use crate::engine::table::command::{Merge, Spread};
@@ -18,7 +20,7 @@ const STREAK: u32 = 64;
 const COMBINED_STREAK: u32 = 4;
 /// The most keys of one command whose counts are guessed one by one.
 const MAX_COUNTED_KEYS: usize = 8;
-/// Stands for nil among the numbers. A node that does not know this finds the expectation wrong.
+/// Stands for nil among the numbers. An older node that does not know this value reports a wrong expectation.
 const NIL: i64 = i64::MIN;
 
 /// What the scripts of one request may assume about replies that they do not wait for.
@@ -31,7 +33,8 @@ pub(super) struct Foresight {
     is_combined: bool,
     /// Whether a number has been guessed since the last wrong expectation.
     has_guessed: bool,
-    /// The last number that each command has given, and how often in a row; by the command's row and the place of the key.
+    /// The last number that each command has returned, and how often in a row. The map's key is the command's row and
+    /// the key's position in the script's call, which is 0 unless the call is [split](Foresight::counts_by_key).
     streaks: HashMap<(usize, usize), (i64, u32)>,
 }
 
@@ -46,17 +49,19 @@ impl Foresight {
         self.waits_for_all = true;
     }
 
-    /// For the scripts of several requests. Unless some `have_strayed`, the mirror has their replies.
+    /// For the scripts of combined requests. Numbers are guessed only if some `have_strayed`, as the mirror otherwise
+    /// answers without a round trip.
     pub(super) fn of_combined(have_strayed: bool) -> Foresight {
         Foresight { is_combined: true, guesses_nothing: !have_strayed, ..Foresight::default() }
     }
 
-    /// Whether a further attempt may succeed where one has failed in a command that was only queued.
+    /// Whether a number has been guessed. If so, a failed attempt may succeed when it is repeated without guesses.
     pub(super) fn has_guessed(&self) -> bool {
         self.has_guessed
     }
 
-    /// Records that an attempt has failed in a command that was only queued.
+    /// Records that an attempt has failed in a command that was only queued. The next one guesses no numbers or, if
+    /// this one has guessed none, waits for every reply.
     pub(super) fn expect_less(&mut self) {
         self.waits_for_all = !std::mem::take(&mut self.has_guessed);
         self.guesses_nothing = true;
@@ -96,7 +101,9 @@ impl Foresight {
                 *count = if *last == number { count.saturating_add(1) } else { 1 };
                 *last = number;
             }
-            None => drop(self.streaks.remove(&(row.id, place))),
+            None => {
+                self.streaks.remove(&(row.id, place));
+            }
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Tells the participants to forget the transactions that all of them have committed.
 //!
-//! Their disks must have the commits first, or a vote that a power cut brings back would take its transaction for aborted. What is left
-//! out becomes overdue (`participant/overdue.rs`). Each worker sees to its own transactions, so that it frees what it has allocated.
+//! All their disks must have the commit first. Otherwise a power cut could leave one partition with only its vote, and
+//! the others, having forgotten the transaction, would report it as aborted. A transaction that is skipped here is
+//! forgotten later, as overdue (`participant/overdue.rs`).
+//!
+//! Each worker handles its own transactions, so that memory is freed by the thread that has allocated it.
 
 use super::{Net, ask, join_all, outcome};
 use crate::process::until_due_at;
@@ -22,21 +25,24 @@ pub(super) fn schedule(net: &Net, id: TransactionId, partitions: PartitionSet) {
 }
 
 async fn forget_noted(net: Net) {
-    let (net, state) = (&net, &*net.worker().state);
+    let net = &net;
+    let state = &*net.worker().state;
     net.sleep(until_due_at(INTERVAL, state.cluster.now_ns())).await;
     let mut committed = state.cluster.coordinated.take_forgettable();
     let mut all = PartitionSet::default();
-    committed.iter().for_each(|(_, partitions)| all.extend(partitions));
+    for (_, partitions) in &committed {
+        all.extend(partitions);
+    }
     let shares = outcome::primaries(net, all);
     let is_synced =
         async |node| upgrade::has_previous(state) || ask(net, node, Ask::AwaitDisk).await.is_done();
     let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
     let mut synced = PartitionSet::default();
-    shares
-        .values()
-        .zip(answers)
-        .filter(|(_, is_synced)| *is_synced)
-        .for_each(|(share, _)| synced.extend(share));
+    for (share, is_synced) in shares.values().zip(answers) {
+        if is_synced {
+            synced.extend(share);
+        }
+    }
     committed.retain(|(_, partitions)| synced.includes(partitions));
     let decisions_in = |share: &PartitionSet| {
         let all = committed.iter().flat_map(|(id, partitions)| partitions.iter().map(|number| (*id, number)));

@@ -4,8 +4,9 @@
 //! notice as it commits, and the subscribers' nodes hold them all until the coordinator's connection releases them
 //! (`engine/settle/messages.rs`).
 //!
-//! The release lists the *uses* of keys in the order of the commands, and each event names its use. The coordinator and a partition tell
-//! the uses of one key apart without a message: both count the commands that may have changed the partition.
+//! Subscribers get the events in the order of the commands. For that, the release lists the *uses* of keys in that order,
+//! and each event names its use. A use is a key and the number of earlier commands that may have changed its partition.
+//! The coordinator and the partition both count these commands, so they agree on the uses without a message.
 
 use super::attempt::{Abort, Attempt};
 use crate::engine::client::Client;
@@ -64,7 +65,9 @@ impl Messages {
         self.keys_before_command = self.keys.as_ref().map_or(0, Vec::len);
         if self.keys.is_some() && command.may_change() {
             spec::visit(command, args, &mut |at, _| {
-                args.get(at).into_iter().for_each(|key| self.note_use(sharding, db, key));
+                if let Some(key) = args.get(at) {
+                    self.note_use(sharding, db, key);
+                }
             });
         }
     }

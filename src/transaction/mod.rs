@@ -6,7 +6,8 @@
 //! run (`plan.rs`):
 //!
 //! - **Before the vote**, in place and undoably. That takes the fewest round trips, but the keys stay locked during them. Of two
-//!   transactions that want each other's keys, the younger one gives up and starts again with its old age ("wait-die").
+//!   transactions that want each other's keys, the younger one gives up and starts again ("wait-die"). It keeps its
+//!   first start time, so in the end it is the oldest.
 //! - **In its turn**, if a key is contended. Such *ordered* transactions share their locks, and agree on an order instead
 //!   (`state/transaction/order.rs`). Each partition runs its own commands. A script cannot be split, so it is *delegated* to its contended
 //!   partition, which alone decides (`delegate.rs`).

@@ -259,7 +259,9 @@ pub(super) async fn settle(net: &Net, id: TransactionId, ballot: Ballot) {
             }
             commit(net, id, ballot.partitions, &record).await;
         }
-        Some(Verdict::Aborted) => _ = finish(net, id, ballot.partitions, false).await,
+        Some(Verdict::Aborted) => {
+            finish(net, id, ballot.partitions, false).await;
+        }
         None => {}
     }
 }

@@ -111,7 +111,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Flushed { db, node, has_failed } => Answer::Lag(state.note_flushed(db, node, has_failed)),
         Ask::ForgetPast(db) => Answer::Lag(state.forget_past(db)),
         Ask::AwaitUpstream(id) => Box::pin(warm::await_write_backs(net, id)).await,
-        // These travel as a kind of their own, as a guest must leave when its link ends.
+        // The link passes these to `guests.rs` itself, as it has to remove its guests when it ends.
         Ask::Queue(_) | Ask::Leave(_) => Answer::Refused,
         Ask::Renew(renewal) => {
             let grant = Box::pin(read_leases::grant(net, *renewal)).await;
@@ -121,7 +121,8 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
     }
 }
 
-/// What this node says of the transaction with this `number`, which it has coordinated.
+/// Answers [`Ask::IsRunning`] at the coordinator: `Done` while the transaction runs, `Slow` if a script here has also
+/// exceeded its time limit, and `Aborted` once the transaction has ended, even with a commit.
 pub(crate) fn is_running(state: &State, number: u64) -> Answer {
     match state.cluster.coordinated.is_running(number) {
         false => Answer::Aborted,
@@ -134,7 +135,8 @@ fn census(state: &State, queries: &[Query]) -> Answer {
     if !state.may_relay() || !state.is_in_touch() {
         return Answer::Busy;
     }
-    let (census, mut out) = (Census::of_cluster(state), Output::default());
+    let census = Census::of_cluster(state);
+    let mut out = Output::default();
     let reply = |query| {
         census.answer(query, &mut out);
         out.take_bytes().into()

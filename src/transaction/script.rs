@@ -211,7 +211,7 @@ impl Scripted {
 struct Submitted {
     pending: Pending,
     expect: Expect,
-    /// The place of its key in the command that the script has called.
+    /// The position of its key among the keys of the script's call, if [`count_by_key`] has split that. Otherwise 0.
     place: usize,
 }
 
@@ -225,7 +225,7 @@ async fn submit(
     Ok(Submitted { pending: attempt.submit(Request { expect, ..request }).await?, expect, place })
 }
 
-/// The reply that the script gets, which may be a guess; `None` if it drops that.
+/// The reply that the script gets, which may be a guess; `None` if the script ignores the reply.
 async fn reply_to(
     attempt: &mut Attempt,
     foresight: &mut Foresight,
@@ -257,7 +257,8 @@ async fn count_by_key(
         all.push(submit(attempt, foresight, Request { args: args.as_args(), ..request }, place).await?);
     }
     attempt.flush(|node| all.iter().any(|it| it.pending.awaits(node))).await?;
-    let (mut counts, mut nanos) = (Vec::new(), 0);
+    let mut counts = Vec::new();
+    let mut nanos = 0;
     for submitted in all {
         let reply = reply_to(attempt, foresight, request, submitted).await?.unwrap_or_default();
         nanos += reply.nanos;

@@ -54,16 +54,16 @@ const PASSES: usize = 20;
 /// keys did, in ms.
 const OVERHEAD_TIMEOUT_MS: i64 = 1000;
 /// How long memory may exceed the limit while other nodes are to evict their share, in ms.
-const OWED_TIMEOUT_MS: i64 = 500;
+const REMOTE_TIMEOUT_MS: i64 = 500;
 /// While only entries served by other nodes are left to evict, memory may exceed its limit by one part in this many.
-const OWED_DIVISOR: usize = 4;
-/// A standby may exceed `maxmemory` by this share of it.
+const REMOTE_EXCESS_DIVISOR: usize = 4;
+/// A standby may exceed `maxmemory` by one part in this many.
 const STANDBY_DIVISOR: usize = 4;
 /// Other nodes are asked for all of an excess that is at most one part in this many of the limit.
 const SMALL_EXCESS_DIVISOR: usize = 32;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
 /// buffer it is sent from.
-const ON_ITS_WAY: usize = 3;
+const NOTIFICATION_COPIES: usize = 3;
 
 /// The state of eviction.
 pub struct Eviction {
@@ -82,15 +82,16 @@ pub struct Eviction {
 struct Progress {
     /// One for each worker, and one for all other threads. Present once the scope has been full.
     evictors: OnceLock<Box<[CachePadded<Mutex<Evictor>>]>>,
-    /// Held by whoever looks for entries after none were found.
+    /// Held by the thread that searches again after a search has found nothing to evict.
     searching: Mutex<()>,
     lag: CachePadded<Mutex<Lag>>,
     /// Present once an adaptive policy has evicted. Whoever holds it must not wait for a partition.
     model: CachePadded<Mutex<Option<Box<Model>>>>,
-    /// By how many bytes memory may exceed its limit, because enough has been evicted.
-    excess: AtomicUsize,
+    /// By how many bytes memory may exceed its limit for now, because other nodes have yet to evict their share, or
+    /// notifications of evicted keys have yet to be sent.
+    tolerated_bytes: AtomicUsize,
     /// Until when this excess is tolerated, as Unix time in ms.
-    borne_until_ms: AtomicI64,
+    tolerated_until_ms: AtomicI64,
     /// When this node last evicted in the place of other nodes, as Unix time in ms.
     made_up_ms: AtomicI64,
     /// The [`settings_number`] under which the last eviction found nothing to evict; 0 if it found something.
@@ -98,9 +99,9 @@ struct Progress {
     /// The share of its entries that may be evicted, in thousandths.
     evictable: AtomicUsize,
     /// The share of evictable entries that other nodes serve, in thousandths.
-    foreign: AtomicUsize,
+    remote_share: AtomicUsize,
     /// The number of bytes that other nodes must evict but have not been told of yet.
-    owed: AtomicUsize,
+    remote_bytes: AtomicUsize,
     /// Whether it has entries in copies that no eviction reaches, as after a restart.
     has_leftovers: AtomicBool,
     /// The latest counts of each partition.
@@ -111,15 +112,16 @@ struct Progress {
 #[derive(Default)]
 struct Evictor {
     pool: Pool,
-    /// What it has yet to add to the scope's `owed`.
-    owed: usize,
-    /// What it tolerates beyond the scope's `excess`, and until when. Both stay here while they are within its slack.
-    borne: usize,
-    borne_until_ms: i64,
+    /// Bytes not yet added to [`Progress::remote_bytes`]. They stay here while they are within the thread's slack.
+    remote_bytes: usize,
+    /// Bytes that this thread tolerates on top of [`Progress::tolerated_bytes`], likewise within its slack.
+    tolerated_bytes: usize,
+    /// The [`Progress::tolerated_until_ms`] that this thread has last seen.
+    tolerated_until_ms: i64,
 }
 
 impl Progress {
-    /// Writes only a change, as all workers read this.
+    /// Stores only a new value: all workers read this field, and a store would take its cache line from them.
     fn set_stuck_under(&self, settings: i64) {
         if self.stuck_under.load(Relaxed) != settings {
             self.stuck_under.store(settings, Relaxed);
@@ -140,7 +142,7 @@ impl Eviction {
         Eviction { scopes, workers, adaptive, evictable: AtomicUsize::new(0), copies: Default::default() }
     }
 
-    /// The evictor of the thread that counts in `stats`.
+    /// The evictor of the thread that owns these `stats`.
     fn evictor(&self, scope: Scope, stats: &WorkerStats) -> &Mutex<Evictor> {
         &self.of(scope).evictors.get_or_init(|| (0..=self.workers).map(|_| CachePadded::default()).collect())
             [stats.worker]
@@ -203,23 +205,24 @@ pub(crate) fn has_no_room(state: &State, db: usize) -> bool {
         || is_stuck(state, if state.caches.quota(db) == 0 { Scope::Shared } else { Scope::Cache(db) })
 }
 
-/// Whether a value in database `db` that has this `weight` may take `more` bytes at once. A short request can ask for so much
-/// that all other keys would be evicted in vain.
+/// Whether a value of this `weight` in database `db` may grow by `more` bytes at once. A short request can ask for more
+/// than the limit, and all other keys would then be evicted for nothing.
 pub(crate) fn may_grow(state: &State, db: usize, weight: usize, more: usize) -> bool {
     /// Any write may exceed a limit by so many bytes.
     const SLACK: usize = 64 << 10;
     let scope = Scope::of(state, db);
     let fits = || {
-        let staying = match scope {
+        let unevictable = match scope {
             _ if Policy::of(state, db).is_none() => scope.used(state),
             Scope::Shared => weight + scope::beside_quotas(state, 0),
             Scope::Cache(_) => weight,
         };
-        staying + more <= scope.limit(state)
+        unevictable + more <= scope.limit(state)
     };
     more <= SLACK || crate::memory::has_room(more) && (scope.limit(state) == 0 || fits())
 }
 
+/// Whether `scope` is over its limit and can free nothing, so that writes are refused.
 #[inline]
 pub(super) fn is_stuck(state: &State, scope: Scope) -> bool {
     scope.is_over(state)
@@ -229,8 +232,9 @@ pub(super) fn is_stuck(state: &State, scope: Scope) -> bool {
         && !state.may_compress_more(scope)
 }
 
-/// Whether an `excess` is tolerated: extra copies are about to give way, or this is a standby whose source evicts for it.
-/// The keys that just fit there take a little more or less here, and a quota holds for each node, of which it may have fewer.
+/// Whether writes go on despite an `excess`: extra copies are about to be dropped, or this is a standby, whose source
+/// evicts for it. A standby needs a margin, because the same keys take a little more or less memory than at the source.
+/// It ignores quotas, because they apply per node, and it may have fewer nodes than the source.
 #[cold]
 fn is_tolerated(state: &State, scope: Scope, excess: usize) -> bool {
     if state.import.is_standby() && state.forbids_eviction() {
@@ -273,9 +277,11 @@ pub(crate) fn make_room_for(state: &State, stats: &WorkerStats, now_ms: i64, db:
     if state.caches.quota(db) == 0 {
         return shared;
     }
-    let (scope, max) = (Scope::Cache(db), state.config.size(id::MAXMEMORY));
-    let of_node = || if grows && shared == Room::None { node_bytes(state).saturating_sub(max) } else { 0 };
-    reduce(state, stats, now_ms, scope, || scope.excess(state).max(of_node()))
+    let scope = Scope::Cache(db);
+    let max = state.config.size(id::MAXMEMORY);
+    let node_excess =
+        || if grows && shared == Room::None { node_bytes(state).saturating_sub(max) } else { 0 };
+    reduce(state, stats, now_ms, scope, || scope.excess(state).max(node_excess()))
 }
 
 /// Whether writes in database `db` have to wait for eviction. Ask this after [`Room::Wanted`].
@@ -283,11 +289,11 @@ pub(crate) fn is_outrun(state: &State, now_ms: i64, db: usize) -> bool {
     let scope = Scope::of(state, db);
     let allowed = scope.limit(state).saturating_add(copies::grant_excess(state, scope));
     // A cache also evicts to make room on a full node.
-    let of_node = Some(Scope::Shared.limit(state)).filter(|max| *max != 0 && scope != Scope::Shared);
-    let excess = scope
-        .used(state)
-        .saturating_sub(allowed)
-        .max(of_node.map_or(0, |max| node_bytes(state).saturating_sub(max)));
+    let max = Scope::Shared.limit(state);
+    let scope_excess = scope.used(state).saturating_sub(allowed);
+    let node_excess =
+        if max != 0 && scope != Scope::Shared { node_bytes(state).saturating_sub(max) } else { 0 };
+    let excess = scope_excess.max(node_excess);
     excess > state.eviction.of(scope).lag.lock().ceiling(allowed, excess, now_ms)
 }
 
@@ -302,109 +308,132 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     {
         return room;
     }
-    let (eviction, policy) = (state.eviction.of(scope), settings_number(state));
+    let progress = state.eviction.of(scope);
+    let settings = settings_number(state);
     // A search that finds nothing visits all partitions, so one thread at a time repeats it.
-    let _searching =
-        match (eviction.stuck_under.load(Relaxed) == policy).then(|| eviction.searching.try_lock()) {
-            Some(None) if excess() > 0 => return Room::None,
-            searching => searching,
-        };
+    let was_stuck = progress.stuck_under.load(Relaxed) == settings;
+    let _searching = match was_stuck.then(|| progress.searching.try_lock()) {
+        Some(None) if excess() > 0 => return Room::None,
+        searching => searching,
+    };
     let evictor = &mut *state.eviction.evictor(scope, stats).lock();
-    let spared = if scope.evicts(state) { copies::grant_excess(state, scope) } else { 0 };
-    let excess = || excess().saturating_sub(spared);
-    // The previous eviction may have left an excess that is tolerated.
-    let until_ms = eviction.borne_until_ms.load(Relaxed);
-    let (is_borne, by_all) = (now_ms < until_ms, eviction.excess.load(Relaxed));
-    if std::mem::replace(&mut evictor.borne_until_ms, until_ms) != until_ms {
-        evictor.borne = 0;
+    let granted = if scope.evicts(state) { copies::grant_excess(state, scope) } else { 0 };
+    let excess = || excess().saturating_sub(granted);
+
+    // An earlier eviction may have left an excess that is still tolerated. Only the rest has to be freed.
+    let until_ms = progress.tolerated_until_ms.load(Relaxed);
+    let is_tolerating = now_ms < until_ms;
+    let scope_tolerated_bytes = progress.tolerated_bytes.load(Relaxed);
+    // This thread's own part ends with the period in which it was added.
+    if std::mem::replace(&mut evictor.tolerated_until_ms, until_ms) != until_ms {
+        evictor.tolerated_bytes = 0;
     }
-    let (mut foreign, found) = (eviction.foreign.load(Relaxed), excess());
-    // If the other nodes evict more slowly than clients write, this one has to make up for that.
-    let ceiling = if foreign > 0
-        && found > lag::band(scope.limit(state))
+    let mut remote_share = progress.remote_share.load(Relaxed);
+    let excess_before = excess();
+    // If the other nodes evict more slowly than clients write, this one evicts all that is above this ceiling itself.
+    let ceiling = if remote_share > 0
+        && excess_before > lag::band(scope.limit(state))
         && !state.eviction.copies.are_moving.load(Relaxed)
-        && !eviction.has_leftovers.load(Relaxed)
+        && !progress.has_leftovers.load(Relaxed)
     {
-        eviction.lag.lock().ceiling(scope.limit(state).saturating_add(spared), found, now_ms)
+        progress.lag.lock().ceiling(scope.limit(state).saturating_add(granted), excess_before, now_ms)
     } else {
         usize::MAX
     };
-    let borne = if is_borne { ceiling.min(by_all + evictor.borne) } else { 0 };
-    let wanted = found.saturating_sub(borne);
+    let tolerated_bytes =
+        if is_tolerating { ceiling.min(scope_tolerated_bytes + evictor.tolerated_bytes) } else { 0 };
+    let wanted = excess_before.saturating_sub(tolerated_bytes);
     if wanted == 0 {
-        eviction.set_stuck_under(0);
+        progress.set_stuck_under(0);
         return Room::Made;
     }
 
     // Leftover copies are about to be replaced or dropped. The few replicas that are in sync must not be emptied for them.
-    let may_ask_for_all = !eviction.has_leftovers.load(Relaxed);
+    let may_ask_for_all = !progress.has_leftovers.load(Relaxed);
     // A node with nothing but replicas to evict must try too, as only its failure makes it ask their primaries.
-    let least = usize::from(may_ask_for_all);
-    let own =
-        (wanted - wanted.saturating_mul(foreign) / 1000).max(least).max(found.saturating_sub(ceiling)) as i64;
-    let is_enough = |freed: i64| freed >= own || excess() <= borne;
+    let min_bytes = usize::from(may_ask_for_all);
+    let local_share_bytes = wanted - wanted.saturating_mul(remote_share) / 1000;
+    let local_bytes = local_share_bytes.max(min_bytes).max(excess_before.saturating_sub(ceiling)) as i64;
+    let is_enough = |freed: i64| freed >= local_bytes || excess() <= tolerated_bytes;
     let (Freed { bytes: freed, notified }, mut room) =
         evict(state, stats, now_ms, &mut evictor.pool, scope, None, is_enough);
-    // Not if it has no keys of its own left: it then asks for all of its excess, which must not be repeated before the answer.
-    if found > ceiling && room != Room::None {
-        eviction.made_up_ms.store(now_ms, Relaxed);
+    // This makes the node ask the others more often. A node with no keys of its own left must not do that: it asks for
+    // its whole excess, and would ask for it again before they have evicted it.
+    if excess_before > ceiling && room != Room::None {
+        progress.made_up_ms.store(now_ms, Relaxed);
     }
-    let left = excess();
+    let excess_after = excess();
+
     // Other nodes must evict a proportional part, and the excess is tolerated until they have.
-    let mut owed = (freed.max(0) as usize).saturating_mul(foreign) / (1000 - foreign).max(1);
-    let tolerance = scope.limit(state) / OWED_DIVISOR;
-    let is_first_refusal = room == Room::None && eviction.stuck_under.load(Relaxed) != policy;
-    if is_first_refusal && foreign == 0 && left < tolerance && may_others_evict(state, scope) {
+    let mut remote_bytes =
+        (freed.max(0) as usize).saturating_mul(remote_share) / (1000 - remote_share).max(1);
+    let max_remote_excess = scope.limit(state) / REMOTE_EXCESS_DIVISOR;
+    let is_first_refusal = room == Room::None && progress.stuck_under.load(Relaxed) != settings;
+    if is_first_refusal
+        && remote_share == 0
+        && excess_after < max_remote_excess
+        && may_others_evict(state, scope)
+    {
         // The replicas may have filled up since they were last counted.
         if !census::take(state, scope).has_seen_all {
             room = Room::Wanted;
         }
-        foreign = eviction.foreign.load(Relaxed);
+        remote_share = progress.remote_share.load(Relaxed);
     }
-    if room == Room::None && foreign > 0 {
+    // Only other nodes have anything left to evict. Writes go on meanwhile, unless the excess is large.
+    if room == Room::None && remote_share > 0 {
         if may_ask_for_all {
-            owed = left;
+            remote_bytes = excess_after;
         }
-        if left < tolerance {
+        if excess_after < max_remote_excess {
             room = Room::Made;
         }
     }
-    if room == Room::None && is_tolerated(state, scope, left) {
-        eviction.set_stuck_under(0);
+    if room == Room::None && is_tolerated(state, scope, excess_after) {
+        progress.set_stuck_under(0);
         return Room::Made;
     }
     if room == Room::None && state.give_up_hot_strings(scope) {
         room = Room::Wanted;
     }
-    eviction.set_stuck_under(if room == Room::None { policy } else { 0 });
+    progress.set_stuck_under(if room == Room::None { settings } else { 0 });
     if room == Room::None {
         state.usage.tighten();
     }
-    evictor.owed += owed;
-    if evictor.owed > state.usage.slack() {
-        eviction.owed.fetch_add(std::mem::take(&mut evictor.owed), Relaxed);
+    evictor.remote_bytes += remote_bytes;
+    if evictor.remote_bytes > state.usage.slack() {
+        progress.remote_bytes.fetch_add(std::mem::take(&mut evictor.remote_bytes), Relaxed);
     }
-    let mut bears = match room {
+
+    // Later calls must not evict again for what other nodes will free, or for notifications that have yet to be sent.
+    let mut new_tolerated_bytes = match room {
         Room::None => 0,
-        Room::Wanted => borne + owed,
-        Room::Made if foreign > 0 => left.max(borne + owed),
-        Room::Made if is_borne => left.min(borne + notified).max(borne),
+        Room::Wanted => tolerated_bytes + remote_bytes,
+        Room::Made if remote_share > 0 => excess_after.max(tolerated_bytes + remote_bytes),
+        Room::Made if is_tolerating => excess_after.min(tolerated_bytes + notified).max(tolerated_bytes),
         // What other workers have written meanwhile is theirs to evict.
-        Room::Made => left.min(notified) * ON_ITS_WAY,
+        Room::Made => excess_after.min(notified) * NOTIFICATION_COPIES,
     };
-    if foreign > 0 {
-        bears = bears.min(left.max(lag::band(scope.limit(state))));
+    if remote_share > 0 {
+        new_tolerated_bytes = new_tolerated_bytes.min(excess_after.max(lag::band(scope.limit(state))));
     }
-    if is_borne && (by_all..=by_all + state.usage.slack()).contains(&bears) {
-        evictor.borne = bears - by_all;
-    } else if bears > 0 {
-        evictor.borne = 0;
-        // Others may have added to it meanwhile.
-        let of_others = |now: usize| if is_borne { now.saturating_sub(by_all) } else { 0 };
-        let _ = eviction.excess.fetch_update(Relaxed, Relaxed, |now| Some(bears + of_others(now).min(owed)));
-        if !is_borne {
-            let for_ms = if foreign > 0 { OWED_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
-            eviction.borne_until_ms.store(now_ms + for_ms, Relaxed);
+    // A small increase stays with this thread, which saves a write to a counter that all workers read.
+    if is_tolerating
+        && (scope_tolerated_bytes..=scope_tolerated_bytes + state.usage.slack())
+            .contains(&new_tolerated_bytes)
+    {
+        evictor.tolerated_bytes = new_tolerated_bytes - scope_tolerated_bytes;
+    } else if new_tolerated_bytes > 0 {
+        evictor.tolerated_bytes = 0;
+        // Other threads may have raised the scope's figure since it was read.
+        let added_by_others =
+            |present: usize| if is_tolerating { present.saturating_sub(scope_tolerated_bytes) } else { 0 };
+        let _ = progress.tolerated_bytes.fetch_update(Relaxed, Relaxed, |present| {
+            Some(new_tolerated_bytes + added_by_others(present).min(remote_bytes))
+        });
+        if !is_tolerating {
+            let for_ms = if remote_share > 0 { REMOTE_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
+            progress.tolerated_until_ms.store(now_ms + for_ms, Relaxed);
         }
     }
     room
@@ -439,7 +468,7 @@ pub(crate) fn relieve(
         return (0, Room::Made);
     }
     let pool = &mut state.eviction.evictor(scope, stats).lock().pool;
-    // That node may have no copies of them.
+    // The pool may hold entries of which `node` has no copy.
     pool.candidates.clear();
     let (freed, room) = evict(state, stats, now_ms, pool, scope, Some(node), |freed| freed >= bytes as i64);
     (freed.bytes.max(0) as usize, room)
@@ -449,12 +478,12 @@ pub(crate) fn relieve(
 #[derive(Default)]
 struct Freed {
     bytes: i64,
-    /// The memory that notifications of them have taken, which `bytes` leaves out.
+    /// The memory that the notifications of these evictions take. It is not subtracted from `bytes`.
     notified: usize,
 }
 
-/// Evicts entries until `is_enough` accepts the number of freed bytes. With `copied_to`,
-/// evicts only entries that this node has copies of.
+/// Evicts entries until `is_enough` accepts the number of freed bytes. With `copied_to`, evicts only entries of which
+/// that node has a replica.
 fn evict(
     state: &State,
     stats: &WorkerStats,
@@ -468,12 +497,14 @@ fn evict(
         return (Freed::default(), Room::None);
     }
     let mut rng = fastrand::Rng::new();
-    let (began, time_budget) = (Instant::now(), time_budget(state));
+    let began = Instant::now();
+    let time_budget = time_budget(state);
     // How often nothing was found although some partition was in use.
     let mut passes = 0;
     let mut rounds = 0;
     let mut freed = Freed::default();
-    // With many workers, some partition is always in use. So each has to be seen only in one of the passes.
+    // The partitions with nothing to evict. With many workers no pass finds all partitions unlocked, so these are
+    // remembered across passes.
     let mut barren = PartitionSet::default();
     while !is_enough(freed.bytes) {
         rounds += 1;
@@ -491,9 +522,11 @@ fn evict(
             return (freed, if has_seen_all { Room::None } else { Room::Wanted });
         };
         if let Some(more) = evict_one(state, stats, now_ms, scope, &best) {
-            (freed.bytes, freed.notified) = (freed.bytes + more.bytes, freed.notified + more.notified);
-            if let Some(sampler) =
-                pool.sampler.as_mut().filter(|_| best.policy.order == Ranking::Adaptive && !best.is_remains)
+            freed.bytes += more.bytes;
+            freed.notified += more.notified;
+            if best.policy.order == Ranking::Adaptive
+                && !best.is_remains
+                && let Some(sampler) = &mut pool.sampler
             {
                 sampler.count_eviction(state, scope, now_ms);
             }
@@ -515,7 +548,8 @@ fn evict_one(
     if partition.is_misfiled() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
         return None;
     }
-    let (before, clock) = (crate::memory::of_thread(), AccessClock::of_db(state, best.db));
+    let before = crate::memory::of_thread();
+    let clock = AccessClock::of_db(state, best.db);
     let Policy { volatile, order } = best.policy;
     // The entry may have been used since it was sampled.
     let still_fits = |entry: &Entry| {
@@ -567,6 +601,7 @@ fn evict_one(
     });
     let in_thread = state.config.flag(id::LAZYFREE_LAZY_EVICTION);
     let pending = state.lazyfree.pending_bytes();
+    // Quotas and embedded nodes count the weights of entries. Otherwise what counts is the allocator's figure.
     let weight = (scope != Scope::Shared || state.usage.is_embedded()).then(|| entry.weight() as i64);
     drop(state.lazyfree.dispose_entry(entry, in_thread));
     let queued = state.lazyfree.pending_bytes().saturating_sub(pending) as i64;
@@ -589,23 +624,23 @@ pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
 
 /// [`shares`] for any scope.
 pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
-    let eviction = state.eviction.of(scope);
+    let progress = state.eviction.of(scope);
     if !scope.evicts(state) && (scope != Scope::Shared || state.caches.named() == 0) {
-        eviction.foreign.store(0, Relaxed);
-        eviction.evictable.store(0, Relaxed);
+        progress.remote_share.store(0, Relaxed);
+        progress.evictable.store(0, Relaxed);
         if scope == Scope::Shared {
             state.eviction.evictable.store(0, Relaxed);
         }
         return Vec::new();
     }
     let copies = census::take(state, scope).copies;
-    let foreign: usize = copies.values().sum();
-    let owed = take_owed(state, scope);
-    let share = |copied: usize| owed.saturating_mul(copied) / foreign.max(1);
+    let remote_entries: usize = copies.values().sum();
+    let remote_bytes = take_remote_bytes(state, scope);
+    let share = |copied: usize| remote_bytes.saturating_mul(copied) / remote_entries.max(1);
     copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
 }
 
-/// Whether writes have lately outrun what other nodes were asked to evict, so that this one has given up too many of its own keys.
+/// Whether this node has lately evicted more than its share, because other nodes evicted more slowly than clients wrote.
 pub(crate) fn has_made_up_for_others(state: &State) -> bool {
     const LATELY_MS: u64 = 1000;
     let now_ms = unix_ms();
@@ -615,24 +650,28 @@ pub(crate) fn has_made_up_for_others(state: &State) -> bool {
 
 /// How many bytes the other nodes are to evict in this round.
 ///
-/// If they are over their limits as well, they evict unasked, and this node evicts for them: each byte may be freed once for
-/// each copy. So they owe no more than the excess that is left, and are asked for a part of a large one.
-fn take_owed(state: &State, scope: Scope) -> usize {
-    let Progress { owed, borne_until_ms, .. } = state.eviction.of(scope);
-    let all @ 1.. = owed.swap(0, Relaxed) else { return 0 };
+/// They may be over their limits too. They then evict on their own, and ask this node to evict as well, so the same
+/// excess could be freed once for each copy. To avoid that, they are never asked for more than the present excess, and
+/// for only a part of a large one in each round.
+fn take_remote_bytes(state: &State, scope: Scope) -> usize {
+    let Progress { remote_bytes, tolerated_until_ms, .. } = state.eviction.of(scope);
+    let all = remote_bytes.swap(0, Relaxed);
+    if all == 0 {
+        return 0;
+    }
     // A cache also evicts to make room on a full node.
-    let of_node = || {
+    let node_excess = || {
         Some(state.config.size(id::MAXMEMORY))
             .filter(|max| *max != 0)
             .map_or(0, |max| node_bytes(state).saturating_sub(max))
     };
-    let excess = scope.excess(state).max(of_node()).saturating_sub(copies::grant_excess(state, scope));
+    let excess = scope.excess(state).max(node_excess()).saturating_sub(copies::grant_excess(state, scope));
     let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
     let all = all.min(excess);
     if all > part {
-        owed.fetch_add(all - part, Relaxed);
-        // This node must not evict in their place what they have not been asked for.
-        borne_until_ms.fetch_max(unix_ms() + OWED_TIMEOUT_MS / 2, Relaxed);
+        remote_bytes.fetch_add(all - part, Relaxed);
+        // Tolerate the rest until later rounds have asked for it, or this node would evict it from its own keys.
+        tolerated_until_ms.fetch_max(unix_ms() + REMOTE_TIMEOUT_MS / 2, Relaxed);
     }
     all.min(part)
 }

@@ -38,7 +38,7 @@ impl Contention {
             return;
         }
         let until_ns = now_ns + HOT_NS;
-        // Every transaction reads this, so it moves in large steps.
+        // Every transaction reads this, so it is set far ahead in order to be written rarely.
         if self.until_ns.load(Ordering::Relaxed) < until_ns {
             self.until_ns.store(until_ns + HOT_NS, Ordering::Relaxed);
         }

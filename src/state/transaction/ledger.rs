@@ -40,7 +40,8 @@ pub(crate) struct Claim {
     pub(crate) locks: KeyLocks,
     pub(crate) stage: Stage,
     pub(crate) since_ns: u64,
-    /// See [`Step::age`](super::Step::age). It is `u64::MAX` once the transaction waits for no lock without a limit.
+    /// See [`Step::age`](super::Step::age). After the vote or proposal it is `u64::MAX`, the youngest. Others may then
+    /// wait for this transaction without a deadlock, as all its own waits for locks have timeouts.
     pub(crate) age: u64,
     /// For an ordered transaction: this node's proposal, and later the agreed place, which is no lower.
     pub(crate) place: Option<Place>,
@@ -52,7 +53,7 @@ pub(crate) struct Claim {
     /// The changes made in place, with their undo log. They are lent to the partition while a command of the
     /// transaction runs.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
-    /// The acknowledgements that make the vote durable, until an answer takes them to wait for them.
+    /// The acknowledgements that make the vote of an ordered transaction durable. The next poll takes and awaits them.
     pub(crate) waits: Option<Box<Waits>>,
     /// Set while later transactions wait for this one to move in the order or end its turn.
     pub(crate) awaited: Option<WakeOnDrop>,
@@ -388,7 +389,8 @@ impl Ledger {
             && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::default()) >= Clash::Locked
     }
 
-    /// Whether `key` of database `db` must not be removed for its TTL. An ordered transaction may run at a time before that.
+    /// Whether `key` of database `db` must not be removed although its TTL has passed. That includes the keys of waiting
+    /// ordered transactions, as the time of their place may precede the expiry.
     pub(crate) fn keeps_alive(&self, db: usize, key: &[u8]) -> bool {
         !self.claims.is_empty()
             && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::LAST) >= Clash::Ordered
@@ -431,8 +433,10 @@ impl Ledger {
     /// Appends the effects that give a replica the prepared claims and the decisions.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         self.claims.iter().for_each(|claim| claim.write(out));
-        // A simulation has to repeat its bytes.
-        BTreeMap::from_iter(&self.decisions).into_iter().for_each(|(id, decision)| decision.write(out, *id));
+        // Sorted, so that a simulation writes the same bytes in every run.
+        for (id, decision) in BTreeMap::from_iter(&self.decisions) {
+            decision.write(out, *id);
+        }
     }
 
     /// Forgets the requests that no longer wait, and frees what a burst of decisions has left.

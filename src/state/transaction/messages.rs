@@ -203,7 +203,7 @@ pub enum Ask {
     /// To any member: hold back the writes to this set of databases, and answer [`Answer::Lag`].
     Drain(u64),
     /// To any member: a node has flushed the upstream servers of a database. Answer
-    /// [`Answer::Lag`], which is none once all partitions have noted that.
+    /// [`Answer::Lag`], which shows no lag once all partitions have noted the flush.
     Flushed {
         /// The database.
         db: usize,
@@ -252,7 +252,8 @@ pub enum Ask {
     Leave(WaitId),
     /// From a replica: renew its read leases.
     Renew(Box<Renewal>),
-    /// Answer [`Answer::Done`] once the log is synced as far as it goes now. That is hurried only if it is late.
+    /// Answer [`Answer::Done`] once the log is synced up to its present end. A sync is forced only if the regular one
+    /// is late.
     AwaitDisk,
     /// To any member: answer [`Answer::Replies`] for the subscribers of the whole cluster.
     Census(Vec<Query>),

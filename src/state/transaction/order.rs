@@ -29,19 +29,20 @@ impl Place {
     /// The highest possible place.
     pub(crate) const LAST: Place = Place { version: u64::MAX, tick: u64::MAX };
 
-    /// The Unix time at which the transaction at this place runs, in all its partitions. One wrong clock can leave all later places far
-    /// ahead of `now_ms`, and must not make keys expire.
+    /// The Unix time at which the transaction at this place runs, in all its partitions. If that is far ahead, `now_ms`
+    /// is used instead: one fast clock raises all later places, and must not make keys expire.
     pub(crate) fn unix_ms(self, now_ms: i64) -> i64 {
         const MAX_LEAD_MS: i64 = 1000;
-        Some((self.tick / 1000) as i64).filter(|ms| *ms <= now_ms + MAX_LEAD_MS).unwrap_or(now_ms)
+        let place_ms = (self.tick / 1000) as i64;
+        if place_ms <= now_ms + MAX_LEAD_MS { place_ms } else { now_ms }
     }
 }
 
 /// A node's logical clock.
 #[derive(Default)]
 pub(crate) struct Sequencer {
-    /// The highest place to which a coordinator has raised the horizon. It changes under the lock of `proposed`, but
-    /// other requests than ordered transactions read it without.
+    /// The highest place to which a coordinator has raised the horizon. It is written only under the lock of
+    /// `proposed`. Plain requests read it without that lock.
     raised: AtomicCell<Place>,
     /// This node's latest proposal.
     proposed: Mutex<Place>,

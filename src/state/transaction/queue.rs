@@ -6,7 +6,7 @@
 //! The end of a transaction may arrive before its request for locks, if the request came over a link whose
 //! worker was busy. So a transaction that ended without releasing anything is remembered for a while.
 //!
-//! A transaction locks the queue only if it waits itself, or another waits in one of its partitions.
+//! A transaction takes the queue's mutex only if it has to wait, or if another waits in one of its partitions.
 //!
 //! Invariant: no transaction takes a lock that excludes one which an earlier one in the queue wants.
 
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// How long an ended transaction is remembered at least, in ns.
 const REMEMBERED_NS: u64 = 30_000_000_000;
-/// Cancellations are spread over so many locks by the numbers of their transactions. A prime, as those are all even.
+/// Cancellations are sharded by transaction number. The count is prime, as all those numbers are even.
 const SHARDS: u64 = 61;
 
 /// The transactions that wait for locks, and those that were cancelled recently.

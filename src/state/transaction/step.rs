@@ -157,7 +157,8 @@ pub enum Work {
         #[serde(with = "wire::keys")]
         keys: Vec<Vec<u8>>,
     },
-    /// No work: says that no request of a combined transaction spans partitions, so that its votes need not wait for the disk.
+    /// No work: says that no request of a combined transaction spans partitions. A power cut may then lose some of its
+    /// partitions' changes and keep others, so its votes need not wait for the disk.
     Divisible,
 }
 
@@ -239,7 +240,8 @@ pub struct Stepped {
     pub outputs: Vec<Output>,
     /// The partitions that this step has changed; at the end, all that the transaction has.
     pub changed: PartitionSet,
-    /// See [`Step::now_ms`]. It is later than that if the step has come too late for its time.
+    /// See [`Step::now_ms`]. It is later than that if a key expired before the step had locked it, or if the step
+    /// waited long for its locks (`transaction/attempt/time.rs`).
     pub now_ms: i64,
     /// How long the step has waited for other transactions, in ns.
     pub waited_ns: u64,

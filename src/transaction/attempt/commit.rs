@@ -186,7 +186,8 @@ impl Attempt {
         }
     }
 
-    /// Whether partitions that call it aborted may have forgotten its commit. They wait for a member, but not for a gateway that has been paused.
+    /// Whether partitions that report it as aborted may in fact have committed and forgotten it. They keep a decision
+    /// as long as a member may ask for it, but only for a limited time if the coordinator is a silent gateway.
     fn may_be_forgotten(&self) -> bool {
         self.state().cluster.is_gateway()
             && self.net().unix_ns().saturating_sub(self.origin.age) > FORGET_NS / 2

@@ -1,6 +1,6 @@
 //! Commands that need values of several nodes, such as SUNIONSTORE, RENAME or LMOVE. The coordinator runs the command's
 //! own function on scratch copies of its keys, under the rules of their caches, and has the effects applied to the real
-//! keys. Of a value, only the part travels that the command uses (`operands.rs`).
+//! keys. Only the part of a value that the command uses is fetched (`operands.rs`).
 //!
 //! Invariant: an excerpt is never stored in place of its value.
 

@@ -19,10 +19,10 @@ pub(in crate::transaction) struct Memory {
     /// The bytes of the results of the present attempt.
     received: usize,
     /// The bytes of the answers to earlier requests of its pipeline.
-    ahead: usize,
-    /// How many requests of its pipeline follow. Their replies leave with its own, and are taken to be as long.
+    earlier_bytes: usize,
+    /// How many requests of its pipeline follow. Their replies are sent with its own, and are assumed to be as long.
     later_requests: usize,
-    /// What its connection holds already. Results up to this size do not wait again.
+    /// The bytes that its connection has booked already. Results up to this size are never dropped.
     covered: usize,
     /// Whether the present attempt has dropped results.
     has_dropped: bool,
@@ -35,7 +35,7 @@ impl Memory {
         let request = &connection.request;
         Memory {
             later_requests: request.later_requests as usize,
-            ahead: request.relayed_bytes,
+            earlier_bytes: request.relayed_bytes,
             covered: request.account.held(),
             ..Memory::default()
         }
@@ -59,7 +59,8 @@ impl Memory {
         guess_replies(self.received, 1 + self.later_requests)
     }
 
-    /// Gives back all that it and its `connection` hold, before it waits for others that may be waiting for this.
+    /// Frees the accounts of the request and its `connection` before a wait. The requests that it waits for may
+    /// themselves be waiting for this memory.
     fn release(&mut self, connection: &mut Client) {
         connection.request.account.hold(0);
         self.account.hold(0);
@@ -75,10 +76,12 @@ impl Memory {
 }
 
 impl Origin {
-    /// Waits for so long without memory, which may be what a node lacks, and then books it again in turn.
+    /// Sleeps for `delay` with its memory given back, as the participant that refused the attempt may need it. Then it
+    /// queues to book that memory again.
     pub(in crate::transaction) async fn pause(&self, connection: &mut Client, delay: Duration) {
         self.memory.borrow_mut().release(connection);
-        let (account, shared) = (&mut connection.request.account, &connection.shared);
+        let account = &mut connection.request.account;
+        let shared = &connection.shared;
         let since_ns = uptime_ns();
         let bytes = account.make_way();
         self.net.sleep(delay).await;
@@ -89,7 +92,8 @@ impl Origin {
         }
     }
 
-    /// Forgets the results of an aborted attempt. If it has dropped some, waits for memory for the next, and returns true.
+    /// Resets the count after an aborted attempt. If that attempt has dropped results, waits until there is memory for
+    /// the next one, and returns true.
     pub(in crate::transaction) async fn renew_memory(&self, connection: &mut Client) -> bool {
         let mut memory = self.memory.take();
         let has_dropped = std::mem::take(&mut memory.has_dropped);
@@ -115,18 +119,20 @@ impl Attempt {
         if memory.received < resp::Output::SHARE_MIN {
             return true;
         }
-        let all = memory.ahead + reply_bytes(self.nodes.values().flat_map(|member| member.outputs.values()));
+        let all = memory.earlier_bytes
+            + reply_bytes(self.nodes.values().flat_map(|member| member.outputs.values()));
         all <= ALWAYS_ALLOWED || fits(Copies::Reply, all)
     }
 
-    /// Counts the results in the `answer` to a step with this `end`, or replaces it by one that aborts the attempt.
+    /// Books the results in the `answer` to a step with this `end`. If the budget is used up, drops them and returns
+    /// [`Answer::Paused`], which aborts the attempt.
     pub(super) fn charge(&self, answer: Answer, end: End) -> Answer {
         let bytes_of = |output: &Output| match output {
             Output::Reply { bytes, .. } => bytes.len(),
             Output::Copies(copies) | Output::Outlined(copies, _) => copies.effects.len(),
             _ => 0,
         };
-        // Requests wait for a refiling, and for a transaction that has its turn.
+        // A refiling or an ordered transaction must not wait for memory, as the requests that hold it may wait for them.
         if self.refiles || self.way != Way::Locking {
             return answer;
         }

@@ -55,6 +55,10 @@ impl Attempt {
         let limit = if self.is_combined() { SMALL_BYTES } else { MAX_VALUE_BYTES };
         let slots = self.ask_for_copies(db, keys, elsewhere, limit);
         self.flush(|_| true).await?;
+        debug_assert!(
+            self.nodes.values().all(|member| member.held == member.partitions),
+            "keys are mirrored only once they are locked"
+        );
         let copy = |slot| if let Some(Output::Copies(copy)) = self.output(slot) { Some(copy) } else { None };
         let copies = Vec::from_iter(slots.into_iter().filter_map(copy));
         let mirrored_keys = keys

@@ -106,7 +106,7 @@ impl<'a> Operands<'a> {
             return Err(Abort::NoMemory);
         }
         for (key, part) in parts {
-            // If a part that was decided on has not sufficed, the key is needed whole.
+            // Only an undecided part is replaced. Any other has proved too small, so the key is now needed whole.
             if self.parts.remove(&key).is_some_and(|known| known.extent == Extent::Undecided) {
                 self.parts.insert(key, part);
             }

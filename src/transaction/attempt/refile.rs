@@ -36,7 +36,7 @@ pub(crate) struct Refiled {
 pub(crate) enum Failure {
     /// A node could not take part. A retry may succeed.
     Aborted,
-    /// More has changed than the step says, so all partitions have to take part.
+    /// More has changed than the [`RegionChange`] says, so all partitions have to take part.
     Outdated,
 }
 
@@ -46,8 +46,8 @@ impl From<Abort> for Failure {
     }
 }
 
-/// Makes one attempt to refile the partitions that a `step` concerns, or all. Everything before that step must be done.
-pub(crate) async fn refile(net: &Net, step: Option<&RegionChange>) -> Result<Refiled, Failure> {
+/// Makes one attempt to refile the partitions that a `change` concerns, or all. Earlier changes must be complete.
+pub(crate) async fn refile(net: &Net, change: Option<&RegionChange>) -> Result<Refiled, Failure> {
     let state = &net.worker().state;
     // Age 1 makes this the oldest transaction. It must win every conflict, as the others wait for the refiling.
     let user = Arc::clone(state.acl.peer());
@@ -63,23 +63,23 @@ pub(crate) async fn refile(net: &Net, step: Option<&RegionChange>) -> Result<Ref
         changes: Default::default(),
     }));
     attempt.refiles = true;
-    if step.is_some_and(|step| step.after.version != attempt.sharding.version) {
+    if change.is_some_and(|change| change.after.version != attempt.sharding.version) {
         return Err(Failure::Outdated);
     }
-    let concerned = step.map_or(PartitionSet::ALL, |step| step.concerned.iter().copied().collect());
+    let concerned = change.map_or(PartitionSet::ALL, |change| change.concerned.iter().copied().collect());
     let misfiled = attempt.misfiled(concerned).await?;
     let numbers: PartitionSet = misfiled.iter().map(|(number, ..)| *number).collect();
-    let refiled = match step {
+    let refiled = match change {
         _ if misfiled.is_empty() => return Ok(Refiled::default()),
-        Some(step)
+        Some(change)
             if numbers != concerned
-                || misfiled.iter().any(|(number, has, _)| *has != step.before.stamp(*number)) =>
+                || misfiled.iter().any(|(number, has, _)| *has != change.before.stamp(*number)) =>
         {
             return Err(Failure::Outdated);
         }
-        Some(step) => {
-            let sources = step.sources.iter().copied().collect();
-            attempt.move_keys(sources, step.db..step.db + 1, PartitionSet::ALL).await?
+        Some(change) => {
+            let sources = change.sources.iter().copied().collect();
+            attempt.move_keys(sources, change.db..change.db + 1, PartitionSet::ALL).await?
         }
         None => attempt.move_keys(numbers, 0..state.keyspace.databases(), numbers).await?,
     };

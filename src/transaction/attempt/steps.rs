@@ -106,7 +106,7 @@ impl Attempt {
         let now_ms = self.time.for_steps(nodes.len(), have_work);
         let steps: SmallVec<[Step; 1]> =
             nodes.iter().map(|node| self.next_step(*node, patience, is_first, now_ms, end)).collect();
-        // Each answer counts as it arrives, as another node may be slow.
+        // Book each answer's memory as it arrives, as it may have to wait long for a slow node's answer.
         let this = &*self;
         let send = |(node, step): (&NodeId, Step)| {
             ask(this.net(), *node, Ask::Step(step)).map(move |answer| this.charge(answer, end))

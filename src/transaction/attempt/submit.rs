@@ -22,8 +22,8 @@ use crate::state::transaction::{Call, Expect, Output, Work};
 use crate::transaction::plan::certain_uses;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 
-/// The limit for the growing steps of a SCAN, as a script must be able to `unpack` a page.
-const MAX_SCAN_LOOKS: usize = 2048;
+/// The COUNT of a SCAN's steps grows no further than this, as a script must be able to `unpack` a page.
+const MAX_SCAN_COUNT: usize = 2048;
 
 /// A command of a transaction.
 #[derive(Clone, Copy)]
@@ -273,8 +273,8 @@ impl Attempt {
         }
     }
 
-    /// SCAN: goes on from node to node until it has found as many keys as it asks for. Each step may be a round trip, and all keys are
-    /// locked meanwhile. So each looks at twice as many keys as the one before, also if a script goes on with a further call.
+    /// SCAN: goes from node to node until it has found as many keys as it asks for. Each step may be a round trip, and
+    /// all keys are locked meanwhile. So COUNT doubles with each step, also across the calls of a script's loop.
     async fn scan(&mut self, request: Request<'_>, shares: &Shares) -> Result<Pending, Abort> {
         let per_node = Request { proto: Proto::Resp2, expect: Expect::Reply, ..request };
         let mut scanned = Scanned::default();
@@ -282,32 +282,35 @@ impl Attempt {
         let cursor = scan::cursor(&request.args[1]).ok();
         let mut partition = cursor.map_or(0, |cursor| scan::partition_at(cursor).unwrap_or(u8::MAX));
         if cursor == Some(0) {
-            self.scan_looks = 0;
+            self.min_scan_count = 0;
         }
         loop {
             let (node, share) =
                 *shares.iter().find(|(_, share)| share.contains(partition)).unwrap_or(&shares[0]);
-            let mut looks = scan::count(request.args);
+            let mut count = scan::count(request.args);
             if request.row.is(Fact::RepeatsCount) {
-                if self.scan_looks > looks {
-                    looks = self.scan_looks;
+                if self.min_scan_count > count {
+                    count = self.min_scan_count;
                     args.push(b"COUNT");
-                    args.push(itoa::Buffer::new().format(looks).as_bytes());
+                    args.push(itoa::Buffer::new().format(count).as_bytes());
                 }
-                self.scan_looks = looks.saturating_mul(2).min(MAX_SCAN_LOOKS);
+                self.min_scan_count = count.saturating_mul(2).min(MAX_SCAN_COUNT);
             }
             let pending = Pending::Sent(self.call(node, share, &per_node, args));
             let reply = self.wait_for(pending).await?;
             if !scanned.add(&reply.bytes) {
                 return Ok(Pending::Ready(reply));
             }
-            // A step that has grown to the limit ends the call. But one that ends at another node's partition may have seen only a few keys.
-            match scanned
-                .next(request.args)
-                .filter(|(next, _)| looks != MAX_SCAN_LOOKS || !share.contains(*next))
-            {
-                Some(next) => (partition, args) = next,
-                None => return Ok(Pending::of(scanned.reply(request.proto))),
+            // A step with the maximum COUNT ends the call. The exception is one that stopped at another node's
+            // partition, as it may have seen only a few keys.
+            match scanned.next(request.args) {
+                Some((next_partition, next_args))
+                    if count != MAX_SCAN_COUNT || !share.contains(next_partition) =>
+                {
+                    partition = next_partition;
+                    args = next_args;
+                }
+                _ => return Ok(Pending::of(scanned.reply(request.proto))),
             }
         }
     }

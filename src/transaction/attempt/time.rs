@@ -1,15 +1,15 @@
 //! The one time against which all commands of an attempt set and check TTLs, on whichever nodes they run.
 //!
-//! It is fixed when the first command is sent, so it is earlier than the locks that go with it. A key may expire in between, and the
-//! attempt would find it missing beside others with the same TTL. Its node then answers with a later time, and does not vote
-//! (`participant/step.rs`). The next attempt takes its locks first.
+//! It is fixed when the first command is sent, which may be before that command has its locks. If a key expires in
+//! between, the attempt would find it missing while other keys with the same TTL still exist. The key's node then answers
+//! with a later time, and does not vote (`participant/step.rs`). The next attempt takes its locks first.
 
 use super::Abort;
 use crate::state::unix_ms;
 
 #[derive(Default)]
 pub(in crate::transaction) struct Time {
-    /// Unix time. Until it is fixed, the latest at which a node has granted locks.
+    /// Unix time. Until it is fixed, this is the latest time at which a node has granted locks.
     ms: i64,
     is_fixed: bool,
     /// Whether the node of the present step is to fix it.
@@ -28,10 +28,12 @@ impl Time {
     }
 
     pub(in crate::transaction) fn set(&mut self, ms: i64) {
-        (self.ms, self.is_fixed) = (ms, true);
+        self.ms = ms;
+        self.is_fixed = true;
     }
 
-    /// The time for steps on so many `nodes`. A lone node can read its own clock once it has the locks.
+    /// The time to send with steps to this many `nodes`; `None` leaves it open. It is left open for steps without work,
+    /// and for a single node, which can read its own clock once it has the locks.
     pub(super) fn for_steps(&mut self, nodes: usize, have_work: bool) -> Option<i64> {
         self.is_left_to_node = have_work && nodes == 1;
         (self.is_fixed || (have_work && nodes > 1)).then(|| self.fix())

@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 3;
 const ROUND_TRIPS: usize = 4;
 /// One more round trip is allowed for every this many requests.
 const REQUESTS_PER_ROUND_TRIP: usize = 16;
-/// And so many for each script that is known to use undeclared keys.
+/// Further round trips for each script that is known to stray.
 const ROUND_TRIPS_PER_STRAY: usize = 16;
 /// How long the commands may run at the coordinator.
 const BUDGET_NS: u64 = 200_000_000;

@@ -16,8 +16,8 @@ use shoal_protocol::resp::Proto;
 /// key with other clients, which gives more throughput.
 const MIN_COMMANDS_TO_LOCK_HOT_KEY: usize = 32;
 
-/// After so many attempts whose time was too early, the next goes on regardless. Only a script with undeclared keys gets so far: one that
-/// finds others each time, or runs for long while many keys expire.
+/// After this many attempts have ended with [`Abort::Late`], the next one ignores that its time is too early. Only a
+/// script that strays gets this far: one that uses other keys each time, or runs for long while many keys expire.
 const MAX_LATE_ATTEMPTS: u32 = 3;
 
 impl Coordinator<'_> {
@@ -84,8 +84,9 @@ impl Coordinator<'_> {
         self.may_order && !is_tracked && (order.decider.is_none() || may_delegate)
     }
 
-    /// Whether commands may run on copies of the client's keys. Not with stale values, as only the real key knows who
-    /// has been told to refill it. And not for a tracking client, whose node has to know of a read before the key's node does.
+    /// Whether commands may run on copies of the client's keys. They may not in a cache with stale values, as only the
+    /// real key knows who has been told to refill it. Nor may they for a tracking client: its node must record a read
+    /// before the key's node does, or it could miss the invalidation.
     fn may_copy(&self) -> bool {
         let caches = &self.origin.net.worker().state.caches;
         let db = self.client.db;

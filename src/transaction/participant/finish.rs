@@ -132,7 +132,8 @@ pub(super) async fn commit(
 ) -> Answer {
     let state = &*net.worker().state;
     let mut response = Response::new(net);
-    // A lost commit follows from the votes again, so only forgetting it has to wait for the disk (`forgetting.rs`).
+    // A commit that a power cut loses is recovered from the votes, so it need not wait for the disk. Only forgetting
+    // the transaction has to (`forgetting.rs`).
     response.syncs = upgrade::has_previous(state);
     let mut statuses = Vec::with_capacity(partitions.iter().count());
     let mut runner = None;
@@ -354,7 +355,7 @@ pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionS
 pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet) -> Answer {
     let cluster = &net.worker().state.cluster;
     let mut response = Response::new(net);
-    // A vote that a power cut brings back finds that the transaction is aborted.
+    // This need not wait for the disk: if a power cut restores the vote, a poll finds the transaction aborted again.
     response.syncs = false;
     let mut answer = Answer::Done;
     cluster.reserving.cancel(id, cluster.now_ns());
@@ -381,11 +382,11 @@ pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet
 /// Answers [`Ask::AwaitDisk`](crate::state::transaction::Ask::AwaitDisk).
 pub(super) async fn await_disk(net: &Net) -> Answer {
     const INTERVAL: Duration = Duration::from_millis(50);
-    /// So many take a little longer than `appendfsync everysec` should.
-    const LOOKS: usize = 24;
+    /// These checks take a little longer than the regular sync of `appendfsync everysec`. After them, a sync is forced.
+    const MAX_CHECKS: usize = 24;
     let log = &net.worker().state.log;
     let goal = log.strict_goal(log.end());
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_CHECKS {
         if !log.is_on() || log.has_reached(goal) {
             return Answer::Done;
         }

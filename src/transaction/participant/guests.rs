@@ -39,14 +39,15 @@ pub(crate) async fn queue(net: &Net, asked: Queueing, respond: Respond) {
         return respond(answer);
     }
     let places = asked.keys.iter().map(|awaited| awaited.nth).collect();
-    // The guest's node asks anew when its keys have moved. If it still waits for the other answer, it will ask again.
+    // A second question arrives if the guest's keys have moved. Abort the first: if its node still needs that answer,
+    // it asks again.
     if let Some(other) = stay.question.replace(Some(Unanswered { places, respond })) {
         (other.respond)(Answer::Aborted);
     }
     answer_if_awake(net, &stay);
 }
 
-/// Answers the open question of a guest, unless it sleeps at all the keys of that.
+/// Answers a guest's pending [`Question::Next`], unless the guest is asleep on all keys that the question names.
 fn answer_if_awake(net: &Net, stay: &Rc<Stay>) {
     let waiters = stay.waiters.borrow();
     let is_awake = |nth: &usize| waiters[nth].is_over() || waiters[nth].standing() != Some(Standing::Asleep);
@@ -59,7 +60,8 @@ fn answer_if_awake(net: &Net, stay: &Rc<Stay>) {
     if !row.command.inspect.takes_from_first || ready.first() <= places.first() {
         return respond(Answer::Queued(Queued { ready, may_fail: false }));
     }
-    // The transaction that has filled one key may be about to fill an earlier one.
+    // The command takes from its first non-empty key, but a later key has woken it. The transaction that has filled that
+    // key may be about to fill an earlier one, so check all keys again under their locks.
     let awaited = |nth: &usize| Awaited {
         nth: *nth,
         key: waiters[nth].keys[0].to_vec(),
@@ -113,7 +115,7 @@ fn stay(net: &Net, asked: &Queueing) -> Rc<Stay> {
         door
     });
     if !guests.origins.contains_key(&node) {
-        // Each process of a gateway has a new name.
+        // A gateway gets a new identifier with each start, so drop the unused entries of gateways, or they would pile up.
         guests.origins.retain(|node, origin| !is_gateway(*node) || Arc::strong_count(origin) > 1);
     }
     let new_origin = || Arc::new(Origin::new(node, Arc::clone(door), state.clients.detached()));

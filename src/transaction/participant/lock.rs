@@ -21,17 +21,17 @@ pub(super) const MAX_REPORTED_KEYS: usize = 64;
 /// What keeps a step from its locks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
-    /// A younger transaction, or one that waits for nobody.
+    /// A younger transaction, or one that has voted.
     Younger,
     /// An older transaction, or something else that may be waiting for this one.
     Older,
 }
 
-/// How a step has come by its locks.
+/// The result of taking a step's locks.
 #[derive(Default)]
 pub(super) struct Acquired {
     pub(super) waited_ns: u64,
-    /// No key that it has locked was removed for its TTL at a later Unix time.
+    /// If one of its keys may have expired after the step's time: the latest Unix time of such a removal. Otherwise 0.
     pub(super) expired_ms: i64,
 }
 

@@ -129,7 +129,8 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
         }
         return;
     }
-    // The sweep itself releases the open claims of a node that is down, unless that node is only loading. No map has gateways.
+    // The sweep itself releases the open claims of a member that is down, unless that member is only loading. It goes by
+    // the map, which does not show whether a gateway is up, so the claims of gateways are released here.
     if (coordinator != Coordinator::Down || is_gateway(id.node)) && !overdue.open.is_empty() {
         finish::release(net, id, overdue.open).await;
     }
@@ -155,7 +156,7 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
     let mut records =
         statuses.values().filter(|status| matches!(status, Status::Committed(_))).filter_map(Status::record);
     let may_forget = match records.find(|record| !record.is_decided_elsewhere) {
-        // Only a poll waits for their disks.
+        // A commit does not wait for the partners' disks, so a poll follows, which does.
         Some(record) if outcome::commit(net, id, partners, record).await.is_some() => {
             let polled = outcome::poll(net, id, partners).await;
             polled.len() == partners.iter().count()
@@ -170,7 +171,8 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
 }
 
 async fn ask_coordinator(net: &Net, id: TransactionId) -> Coordinator {
-    let (state, cluster) = (&net.worker().state, &net.worker().state.cluster);
+    let state = &net.worker().state;
+    let cluster = &state.cluster;
     let map = cluster.map();
     let answer = if is_gateway(id.node) {
         match cluster.gateways.presence(id.node, cluster.now_ns(), state.started.elapsed().as_nanos() as u64)

@@ -90,7 +90,7 @@ fn last_entry(
     {
         return None;
     }
-    // Whoever has pushed an element for a blocked client must not see it in the queue.
+    // An element that is promised to a blocked client counts as popped, but the replica would still show it.
     if partition.has_promised() {
         return None;
     }

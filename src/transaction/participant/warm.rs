@@ -97,7 +97,7 @@ pub(super) fn pending_writes_of(
     partition: &mut Partition,
     change: &PartitionChange,
 ) -> Vec<(DbKey, Change)> {
-    let mut writes = steps_in(state, &change.effects).unwrap_or_default();
+    let mut writes = repeatable_changes(state, &change.effects).unwrap_or_default();
     let weight =
         |db: usize, key: &[u8]| partition.dbs[db].find(hash(key), key).map(|entry| entry.plain_weight());
     for (db, key) in change.keys.iter().filter(|(db, _)| state.tracks_writes(*db)) {
@@ -144,7 +144,7 @@ pub(super) async fn await_write_backs(net: &Net, id: TransactionId) -> Answer {
 }
 
 /// The changes in `effects`, if these hold only TTLs and commands that upstream can repeat, as those of LMOVE do.
-fn steps_in(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
+fn repeatable_changes(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, Change>> {
     let mut effects = Effects::within(effects, state.keyspace.max_databases());
     let mut changes = BTreeMap::new();
     let mut add = |id: DbKey, change: Change| {

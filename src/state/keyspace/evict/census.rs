@@ -45,7 +45,7 @@ pub(super) struct Census {
     pub has_seen_all: bool,
 }
 
-/// Counts the entries of `scope`, and updates its evictable and foreign shares.
+/// Counts the entries of `scope`, and updates its evictable and remote shares.
 pub(super) fn take(state: &State, scope: Scope) -> Census {
     let progress = state.eviction.of(scope);
     let map = state.cluster.map();
@@ -57,12 +57,13 @@ pub(super) fn take(state: &State, scope: Scope) -> Census {
     let mut copies = VecMap::<NodeId, usize>::new();
     for (number, assignment) in map.numbered() {
         let counts = &mut latest[usize::from(number)];
-        // A script may hold the partition for long. Its earlier counts then stand, as it may have all the evictable entries.
+        // A script may hold the partition for long. Keep its earlier counts then: it may have all the evictable entries.
         match state.keyspace.try_enter(number) {
             Some(partition) => *counts = Counts::of(state, scope, &partition),
             None => has_seen_all = false,
         }
         match assignment.primary().filter(|node| *node != me) {
+            // A leftover copy: no eviction reaches it.
             Some(_) if !counts.follows_primary || !assignment.involves(me) => {}
             Some(node) if !counts.is_led => *copies.entry(node).or_default() += counts.evictable_in_scope,
             _ => local += counts.evictable_in_scope,
@@ -70,10 +71,10 @@ pub(super) fn take(state: &State, scope: Scope) -> Census {
     }
     let total = |field: fn(&Counts) -> usize| latest.iter().map(field).sum::<usize>();
     let thousandths = |part: usize, whole: usize| (part * 1000).checked_div(whole);
-    let foreign: usize = copies.values().sum();
-    progress.foreign.store(thousandths(foreign, local + foreign).unwrap_or(0), Relaxed);
-    progress.has_leftovers.store(local + foreign < total(|counts| counts.evictable_in_scope), Relaxed);
-    let of_scope = thousandths(local + foreign, total(|counts| counts.in_scope));
+    let remote: usize = copies.values().sum();
+    progress.remote_share.store(thousandths(remote, local + remote).unwrap_or(0), Relaxed);
+    progress.has_leftovers.store(local + remote < total(|counts| counts.evictable_in_scope), Relaxed);
+    let of_scope = thousandths(local + remote, total(|counts| counts.in_scope));
     progress.evictable.store(of_scope.unwrap_or(1000), Relaxed);
     if scope == Scope::Shared {
         let of_node = thousandths(total(|counts| counts.evictable), total(|counts| counts.all));

@@ -1,4 +1,5 @@
-//! How much memory copies may take: they make no node refuse writes, and keys are worth more than a second copy.
+//! How much memory copies of partitions may take. A copy must not make its node refuse writes, and keys are worth more
+//! than a second copy.
 //!
 //! The reconciler knows why this node holds each copy (`replication/reconciler/holding.rs`), and says here what follows
 //! from that: the [`Claim`] of new ones, how far quotas grow, and when eviction should wait as memory is about to be freed.
@@ -14,20 +15,21 @@ use crossbeam::atomic::AtomicCell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-/// Usual copies leave one part in this many of `maxmemory` free, and those that stand in for another node's.
+/// Usual copies leave one part in this many of `maxmemory` free.
 const USUAL_HEADROOM_DIVISOR: u64 = 32;
+/// The same for extra copies, which stand in for those of another node.
 const EXTRA_HEADROOM_DIVISOR: u64 = 8;
-/// The latter are given up when less than one part in this many is free.
+/// Extra copies are given up when less than one part in this many is free.
 const SHED_DIVISOR: u64 = 16;
 /// A node that takes back its copies, or is about to give some up, may exceed `maxmemory` by one part in this many.
 const EXCESS_DIVISOR: usize = 4;
 /// While partitions move, a limit may be exceeded by one part in this many before keys are evicted. A copy that is being
 /// replaced is there twice, and one that turns out not to fit has partly arrived.
 const MOVING_DIVISOR: usize = 16;
-/// Copies that are behind are dropped once a limit is exceeded by one part in this many. A full node is always about at its limit,
-/// and would only have to get them again.
+/// Copies that are behind are dropped once a limit is exceeded by one part in this many. Without that margin, a full node
+/// would always drop them, and then need a full sync.
 const KEPT_DIVISOR: usize = 8;
-/// A process with so much free memory counts as unlimited, which keeps its acknowledgements empty.
+/// A process with this much free memory counts as unlimited. Its acknowledgements then need not carry its room.
 const AMPLE_BYTES: u64 = 4 << 30;
 
 /// Which memory a new copy may take. Unless said otherwise, keys that can be evicted count as free memory.
@@ -48,9 +50,9 @@ pub(crate) enum Claim {
 
 /// What the reconciler says about the copies of this node.
 pub(crate) struct Copies {
-    /// The claim of those that it is being given.
+    /// The claim of the copies that this node is being sent.
     pub(crate) claim: AtomicCell<Claim>,
-    /// The claim of those that it gives up when clients need the memory, if it has any.
+    /// The claim of the copies that it gives up when clients need the memory, if it has any.
     pub(crate) giving_way: AtomicCell<Option<Claim>>,
     /// Whether it has copies that are behind, which give way before any key does.
     pub(crate) has_kept: AtomicBool,
@@ -58,7 +60,7 @@ pub(crate) struct Copies {
     pub(crate) are_moving: AtomicBool,
     /// By database, the bytes beyond its quota that a cache may take for the copies of other nodes.
     pub(crate) allowances: [AtomicUsize; MAX_CACHES + 1],
-    /// The `maxmemory` for which partitions are placed; 0 if no others could take them.
+    /// The `maxmemory` that the placement of partitions assumes; 0 if no other node could take them over.
     placed_for: AtomicUsize,
     /// The memory that the node used when it first exceeded a lower `maxmemory` than that; 0 before.
     lowered_at: AtomicUsize,
@@ -66,9 +68,15 @@ pub(crate) struct Copies {
 
 impl Default for Copies {
     fn default() -> Copies {
-        let (claim, giving_way, has_kept, are_moving, placed_for, lowered_at) = Default::default();
-        let allowances = std::array::from_fn(|_| AtomicUsize::new(0));
-        Copies { claim, giving_way, has_kept, are_moving, allowances, placed_for, lowered_at }
+        Copies {
+            claim: AtomicCell::default(),
+            giving_way: AtomicCell::new(None),
+            has_kept: AtomicBool::new(false),
+            are_moving: AtomicBool::new(false),
+            allowances: std::array::from_fn(|_| AtomicUsize::new(0)),
+            placed_for: AtomicUsize::new(0),
+            lowered_at: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -88,7 +96,8 @@ impl Copies {
 /// Grants `scope` some bytes beyond its limit without evicting, as copies are about to free that much. The first call under a
 /// lowered limit fixes how many, since a write may come before the reconciler has seen that limit.
 pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
-    let (copies, limit) = (&state.eviction.copies, scope.limit(state));
+    let copies = &state.eviction.copies;
+    let limit = scope.limit(state);
     let moving = if copies.are_moving.load(Relaxed) { limit / MOVING_DIVISOR } else { 0 };
     let kept = if copies.has_kept.load(Relaxed) { limit / EXCESS_DIVISOR } else { 0 };
     if scope != Scope::Shared {
@@ -120,20 +129,20 @@ pub(crate) fn must_drop_kept(state: &State) -> bool {
 
 /// The bytes of the cache with database `db` that cannot be evicted, if it takes so many `bytes`.
 pub(crate) fn kept_in_cache(state: &State, db: usize, bytes: u64) -> u64 {
-    kept(bytes, &state.eviction.of(Scope::Cache(db)).evictable, Claim::Extra)
+    unevictable(bytes, &state.eviction.of(Scope::Cache(db)).evictable, Claim::Extra)
 }
 
-/// What stays of `bytes` for a copy with this `claim`, if so many thousandths are `evictable`.
-fn kept(bytes: u64, evictable: &AtomicUsize, claim: Claim) -> u64 {
+/// How many of `bytes` cannot be evicted for a copy with this `claim`. `evictable` is in thousandths.
+fn unevictable(bytes: u64, evictable: &AtomicUsize, claim: Claim) -> u64 {
     if claim == Claim::Free { bytes } else { bytes * (1000 - evictable.load(Relaxed) as u64) / 1000 }
 }
 
-/// How full some memory is, in bytes. Quotas are no such memory: they grow with the copies.
+/// A limit and the memory used under it, in bytes. Quotas have none, as they grow with the copies.
 struct Fill {
     limit: u64,
     used: u64,
-    /// What is not evicted for a copy.
-    kept: u64,
+    /// The part of `used` that cannot be evicted for a copy.
+    unevictable: u64,
 }
 
 impl Fill {
@@ -142,10 +151,11 @@ impl Fill {
         let fill = |limit: usize, used: usize, evictable| Fill {
             limit: limit as u64,
             used: used as u64,
-            kept: kept(used as u64, evictable, claim),
+            unevictable: unevictable(used as u64, evictable, claim),
         };
-        let (max, quotas) = (state.config.size(id::MAXMEMORY), state.caches.limited());
-        // Whoever sets only quotas relies on them to keep the node within its machine.
+        let max = state.config.size(id::MAXMEMORY);
+        let quotas = state.caches.limited();
+        // Without `maxmemory`, the quotas are what keeps the node within its machine. But they grow with the copies.
         let limit = if max == 0 && quotas != 0 { memory::system_limit() / 4 * 3 } else { max };
         let node = (limit != 0).then(|| fill(limit, bytes, &state.eviction.evictable));
         let shared = (max != 0 && quotas != 0).then(|| {
@@ -156,7 +166,7 @@ impl Fill {
         node.into_iter().chain(shared)
     }
 
-    /// What extra copies may fill it to.
+    /// The level up to which extra copies may fill it.
     fn mark(&self) -> u64 {
         self.limit - self.limit / EXTRA_HEADROOM_DIVISOR
     }
@@ -180,7 +190,7 @@ fn room_by_settings(state: &State, claim: Claim) -> u64 {
         Claim::Usual => max - max / USUAL_HEADROOM_DIVISOR,
         Claim::Last => max,
     };
-    mark.saturating_sub(kept(node_bytes(state) as u64, &state.eviction.evictable, claim))
+    mark.saturating_sub(unevictable(node_bytes(state) as u64, &state.eviction.evictable, claim))
 }
 
 fn room_with_headroom(state: &State, claim: Claim) -> u64 {
@@ -191,7 +201,7 @@ fn room_with_headroom(state: &State, claim: Claim) -> u64 {
     let bytes = node_bytes(state);
     // A copy holds keys of all caches, and probably in the proportion that the node does.
     let in_memory = Fill::all(state, bytes, claim).map(|fill| {
-        let free = fill.mark().saturating_sub(fill.kept);
+        let free = fill.mark().saturating_sub(fill.unevictable);
         let all = (u128::from(free) * bytes as u128).checked_div(fill.used.into());
         all.map_or(free, |all| u64::try_from(all).unwrap_or(u64::MAX))
     });
@@ -205,20 +215,20 @@ pub(crate) fn room_at_present(state: &State) -> [u64; 2] {
     [state.eviction.copies.claim.load(), Claim::Last].map(|claim| room(state, claim))
 }
 
-/// Whether `count` copies would be [`Claim::Returned`] to a node that has so many `whole` ones now. If they would not all
-/// fit, filling the node would only make it refuse writes.
+/// Whether `count` copies would fit as [`Claim::Returned`], judging by the size of the `whole` ones that the node has
+/// now. If they would not all fit, filling the node would only make it refuse writes.
 pub(crate) fn would_fit(state: &State, count: usize, whole: usize) -> bool {
     let max = state.config.size(id::MAXMEMORY);
-    let kept = kept(node_bytes(state) as u64, &state.eviction.evictable, Claim::Returned);
-    let all = (u128::from(kept) * count as u128).checked_div(whole as u128);
+    let bytes = unevictable(node_bytes(state) as u64, &state.eviction.evictable, Claim::Returned);
+    let all = (u128::from(bytes) * count as u128).checked_div(whole as u128);
     all.is_some_and(|all| all <= max as u128 + (max / EXCESS_DIVISOR) as u128)
 }
 
 /// How many of the `held` copies have to go for the headroom of this `claim` to be free again, if it is nearly used up.
 pub(crate) fn copies_to_shed(state: &State, held: usize, claim: Claim) -> usize {
     let all = Fill::all(state, node_bytes(state), claim);
-    all.filter(|fill| fill.kept > fill.limit - fill.limit / SHED_DIVISOR)
-        .map(|fill| ((fill.kept - fill.mark()) * held as u64).div_ceil(fill.kept) as usize)
+    all.filter(|fill| fill.unevictable > fill.limit - fill.limit / SHED_DIVISOR)
+        .map(|fill| ((fill.unevictable - fill.mark()) * held as u64).div_ceil(fill.unevictable) as usize)
         .max()
         .unwrap_or(0)
 }

@@ -2,21 +2,23 @@
 //!
 //! They do not wait for the excess to be gone. After a limit was lowered, that could take minutes.
 
-/// The band is one part in this many of the limit, unless that is less than the second figure.
+/// The band is one part in this many of the limit.
 const BAND_DIVISOR: usize = 50;
+/// The minimum band, unless that is more than a quarter of the limit.
 const MIN_BAND_BYTES: usize = 1 << 20;
-/// After so long without a lag, the next one is judged by itself.
-const MEMORY_MS: i64 = 1000;
+/// After this long without a lag, the earlier excess is forgotten, and the next one becomes the baseline.
+const FORGET_AFTER_MS: i64 = 1000;
 
 /// The band of a scope with this `limit`, in bytes.
 pub(super) fn band(limit: usize) -> usize {
     (limit / BAND_DIVISOR).max(MIN_BAND_BYTES.min(limit / 4))
 }
 
-/// What was left by the latest evictions that ran out of time.
+/// The excess that was left by the latest evictions that ran out of time.
 #[derive(Default)]
 pub(super) struct Lag {
     limit: usize,
+    /// The lowest excess of the present lag: the baseline to which the band is added.
     least_excess: usize,
     seen_ms: i64,
 }
@@ -24,10 +26,10 @@ pub(super) struct Lag {
 impl Lag {
     /// Notes that an eviction has left this `excess` over `limit`, and returns the excess beyond which writes wait.
     pub(super) fn ceiling(&mut self, limit: usize, excess: usize, now_ms: i64) -> usize {
-        let allowed = match self.limit.saturating_sub(limit) {
-            _ if now_ms - self.seen_ms > MEMORY_MS => excess,
-            lowered => self.least_excess.saturating_add(lowered),
-        };
+        // Lowering the limit adds to the excess, but writes are not to blame for that.
+        let lowered_by = self.limit.saturating_sub(limit);
+        let is_new_lag = now_ms - self.seen_ms > FORGET_AFTER_MS;
+        let allowed = if is_new_lag { excess } else { self.least_excess.saturating_add(lowered_by) };
         *self = Lag { limit, least_excess: excess.min(allowed), seen_ms: now_ms };
         self.least_excess + band(limit)
     }

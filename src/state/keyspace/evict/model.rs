@@ -33,7 +33,7 @@ const PRIOR_HITS: f32 = 2.0;
 const PRIOR_SHARE: f32 = 0.04;
 /// The weight of the adjacent ages in the estimate for a class.
 const NEIGHBOUR_WEIGHT: f32 = 0.5;
-/// A burst lasts this part of the keys' median age.
+/// A burst lasts the keys' median age divided by this.
 const BURSTS_PER_AGE: u32 = 32;
 /// With more keys than this, only a sample of the hits is counted.
 const COUNTED_KEYS: usize = 16_384;
@@ -50,9 +50,10 @@ pub(super) struct Model {
     waited: Classes<f32>,
     /// The usual length of a round; 0 before the first.
     usual_ticks: f32,
-    /// The keys that may be evicted, and the most bytes that one counts with.
+    /// How many keys may be evicted; 0 until they are counted.
     keys: usize,
-    most_bytes: usize,
+    /// The cap on the size of a key in its score: see [`SIZE_FACTOR`].
+    max_key_bytes: usize,
     rounds: usize,
     round: Round,
 }
@@ -88,10 +89,11 @@ impl Round {
 /// One thread's copy of what the [`Model`] has learned, and the samples that it has yet to hand in.
 pub(super) struct Sampler {
     costs: Classes<f32>,
-    most_bytes: usize,
+    max_key_bytes: usize,
     seen: Classes<u32>,
-    /// Its evictions since it has last met the model, and after how many it does so again.
+    /// Evictions since it last handed its samples to the model.
     evictions: usize,
+    /// After this many evictions it hands them in, and copies the costs again.
     due: usize,
 }
 
@@ -117,7 +119,7 @@ impl Sampler {
         if age < PROTECTED_TICKS {
             return age.into();
         }
-        let bytes = entry.weight().min(self.most_bytes) + BYTES_PER_ITEM;
+        let bytes = entry.weight().min(self.max_key_bytes) + BYTES_PER_ITEM;
         // Positive numbers have the same order as their bits.
         (self.costs[count][range] * bytes as f32).to_bits().into()
     }
@@ -144,7 +146,7 @@ impl Model {
             waited: [[0.0; AGES]; COUNTS],
             usual_ticks: 0.0,
             keys: 0,
-            most_bytes: 0,
+            max_key_bytes: 0,
             rounds: 0,
             round: Round::start(state, adaptive, adaptive.tick(now_ms)),
         })
@@ -159,7 +161,7 @@ impl Model {
         let due = if self.keys == 0 { 1 } else { self.due().div_ceil(2) };
         Sampler {
             costs: self.costs,
-            most_bytes: self.most_bytes,
+            max_key_bytes: self.max_key_bytes,
             seen: [[0; AGES]; COUNTS],
             evictions: 0,
             due,
@@ -196,7 +198,7 @@ impl Model {
         }
     }
 
-    /// Counts the keys, but for those of partitions that are in use.
+    /// Counts the keys, skipping the partitions that are in use.
     fn count_keys(&mut self, state: &State, scope: Scope) {
         let policies: Vec<_> =
             scope.range(state).filter_map(|db| Some((db, scope.policy(state, db)?))).collect();
@@ -209,10 +211,11 @@ impl Model {
                 }
             }
         }
-        // One partition that is in use may hold most of them.
+        // The count falls by at most half, as a skipped partition may hold most of the keys.
         self.keys = evictable.max(self.keys / 2).max(1);
         state.eviction.adaptive(scope).count_one_of(self.hits_per_sample());
-        self.most_bytes = (scope.limit(state) / all.max(1)).saturating_mul(SIZE_FACTOR).min(usize::MAX / 2);
+        self.max_key_bytes =
+            (scope.limit(state) / all.max(1)).saturating_mul(SIZE_FACTOR).min(usize::MAX / 2);
     }
 
     fn hits_per_sample(&self) -> u32 {
@@ -225,7 +228,7 @@ impl Model {
         let counted = ticks.min(usual * LENGTH_FACTOR);
         self.usual_ticks = usual + (counted - usual) / LENGTH_FACTOR;
         let turnover = (self.round.evictions as f32 / self.keys as f32).min(1.0);
-        // Nor must the long rounds of a quiet time outweigh the short ones that follow.
+        // Fade faster after an unusually short round, or the long rounds of a quiet time would outweigh the busy ones.
         let kept = KEPT_PER_TURNOVER.powf(turnover) * (ticks * 2.0 * LENGTH_FACTOR / usual).min(1.0);
         let samples: u32 = self.round.seen.as_flattened().iter().sum();
         let ticks_per_sample = counted * self.keys as f32 / samples.max(1) as f32;
@@ -279,7 +282,7 @@ struct Span {
     ticks: f32,
 }
 
-/// For each age the ticks per hit, over the span from there that has the fewest.
+/// The cost at each age: the expected ticks per hit, if a key is kept until the age that makes this lowest.
 fn costs(rates: &[f32; AGES]) -> [f32; AGES] {
     let mut costs = [0.0; AGES];
     // The spans that follow each other after the present age, the next one last. Each is worse than the one before it.

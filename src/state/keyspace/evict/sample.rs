@@ -44,7 +44,7 @@ pub(super) struct Candidate {
 /// What a thread has sampled.
 #[derive(Default)]
 pub(super) struct Pool {
-    /// The worst comes first.
+    /// In ascending order of their scores, so the next to evict is the last.
     pub candidates: Vec<Candidate>,
     /// Present once an adaptive policy has sampled.
     pub sampler: Option<Box<Sampler>>,
@@ -95,8 +95,9 @@ pub(super) fn fill(
     let mut wanted = state.config.size(id::MAXMEMORY_SAMPLES).max(1) * NEIGHBOURS;
     let home = if let Scope::Cache(db) = scope { state.keyspace.sharding().home(db) } else { None };
     let start = home.unwrap_or_else(|| rng.u8(..));
+    let mut has_seen_all = true;
     // The first sample decides the policy.
-    let (mut has_seen_all, mut decided) = (true, None);
+    let mut decided = None;
     for step in 0..=if home.is_some() { 0 } else { u8::MAX } {
         let number = start.wrapping_add(step);
         if barren.contains(number) {
@@ -134,7 +135,7 @@ pub(super) fn fill(
             let (keys, is_pinned) = partition.evictable(db);
             let Some(table) = (if is_remains { keys.remains_mut() } else { Some(keys) }) else { continue };
             let is_random = policy.order == Ranking::Random;
-            // Among many sessions, each further sample may take a walk through a whole table.
+            // Sessions are never evicted. If nearly all entries are sessions, each sample may scan the whole table.
             if table.sessions() > table.len() - table.len() / wanted.max(2) {
                 wanted = 1;
             }
@@ -148,8 +149,8 @@ pub(super) fn fill(
             }
             let place = Candidate { score: 0, policy, partition: number, db, is_remains, hash: 0, bits: 0 };
             offer_all(state, pool, scope, place, &entries, now_ms);
-            (wanted, decided) =
-                (if is_random { 0 } else { wanted.saturating_sub(entries.len()) }, Some(policy));
+            wanted = if is_random { 0 } else { wanted.saturating_sub(entries.len()) };
+            decided = Some(policy);
             break;
         }
         if wanted == 0 {
@@ -168,8 +169,8 @@ fn offer_all(
     entries: &[&Entry],
     now_ms: i64,
 ) {
-    let (clock, tick) = (AccessClock::of_db(state, place.db), state.eviction.adaptive(scope).tick(now_ms));
-
+    let clock = AccessClock::of_db(state, place.db);
+    let tick = state.eviction.adaptive(scope).tick(now_ms);
     for entry in entries {
         let score = score(entry, place.policy.order, clock, now_ms).unwrap_or_else(|| {
             pool.sampler.get_or_insert_with(|| Sampler::new(state, scope, now_ms)).sample(entry, tick)

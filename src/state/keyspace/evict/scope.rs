@@ -1,7 +1,7 @@
-//! Whose memory is too much, and whose keys pay for it.
+//! Scopes: the groups of databases that share a memory limit, and whose keys are evicted when it is exceeded.
 //!
 //! A cache with a quota is a scope of its own. All other databases share what `maxmemory` leaves beside the quotas, whether or
-//! not these are used. So a cache that fills up costs nobody else a key, and finds its memory free.
+//! not these are used. So a cache can fill its quota without evicting any key of another database.
 //!
 //! If the quotas leave less than an eighth of `maxmemory`, the other databases may use that eighth while it is free.
 //! They evict first when the node is full. In a cluster, a cache can exceed its quota briefly, because only primaries
@@ -40,7 +40,7 @@ pub(super) enum Ranking {
 /// Which entries may be evicted, and which of them first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Policy {
-    /// Whether only those that expire.
+    /// Whether only entries with a TTL may be evicted.
     pub volatile: bool,
     pub order: Ranking,
 }
@@ -91,7 +91,7 @@ impl Scope {
         Scope::all(state).next().is_some()
     }
 
-    /// Databases among which its own are.
+    /// A range of databases that includes all of the scope's. For [`Scope::Shared`], it includes the caches too.
     pub(super) fn range(self, state: &State) -> Range<usize> {
         match self {
             Scope::Shared => 0..state.keyspace.databases(),
@@ -136,8 +136,8 @@ impl Scope {
             }
     }
 
-    /// The memory that search indexes may take in it. They may exceed its limit by a quarter, so that a node which was full can build
-    /// them again after a restart. While eviction makes room, that quarter is always there.
+    /// The memory that search indexes may take in it. They may exceed its limit by a quarter, so that a node which was
+    /// full can build them again after a restart. As long as eviction can free memory, they get at least that quarter.
     pub(crate) fn room_for_indexes(self, state: &State) -> Room {
         let system = crate::memory::system_limit();
         let (limit, free) = match self.limit(state).min(Room::ANY.free / 2) {
@@ -163,7 +163,7 @@ impl Scope {
         self.used(state).saturating_sub(self.limit(state))
     }
 
-    /// How many bytes a node with a `maxmemory` uses outside the quotas, and how many these leave it.
+    /// The bytes used outside the quotas, and the part of `maxmemory` that the quotas leave for that.
     pub(crate) fn outside_quotas(state: &State) -> (usize, usize) {
         let in_quotas: usize = members(state.caches.limited()).map(|db| state.usage.of(db)).sum();
         let left = Scope::Shared.limit(state).saturating_sub(beside_quotas(state, 0));
@@ -191,16 +191,21 @@ pub(crate) fn node_bytes(state: &State) -> usize {
 
 /// What a node that uses `bytes` would use if its caches were at their quotas.
 pub(super) fn beside_quotas(state: &State, bytes: usize) -> usize {
-    let (mut quotas, mut used, mut staying) = (0usize, 0, 0);
+    let mut quotas = 0usize;
+    let mut used = 0;
+    // What the caches will use once they have evicted their excess.
+    let mut staying = 0;
     for db in members(state.caches.limited()) {
-        let (quota, own) = (state.caches.quota(db), state.usage.of(db));
+        let quota = state.caches.quota(db);
+        let own = state.usage.of(db);
         // A cache that is over its quota is about to evict, if it can.
         staying += if own > quota && Policy::of(state, db).is_some() && !super::is_used_up(state, db) {
             own.min(Scope::Cache(db).limit(state))
         } else {
             own
         };
-        (quotas, used) = (quotas.saturating_add(quota), used + own);
+        quotas = quotas.saturating_add(quota);
+        used += own;
     }
     let max = state.config.size(id::MAXMEMORY);
     bytes.saturating_sub(used) + staying.max(quotas.min(max - max / SHARED_DIVISOR))

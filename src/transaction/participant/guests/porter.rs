@@ -1,5 +1,5 @@
-//! The one task of a worker that attends to all its guests, so that a sleeping guest needs no task of its own. It answers for those
-//! whose bells have rung, and ends the promises that are not followed up.
+//! One task per worker that serves all its guests, so that a sleeping guest needs no task of its own. It answers the
+//! nodes of guests that were woken, and passes a promised element on if its guest does not fetch it in time.
 
 use super::{answer_if_awake, key_of};
 use crate::state::clients::guests::{Door, Guest, Stay};
@@ -11,13 +11,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an element stays promised to a woken guest, in ns. Then the next guest is woken, in vain if the first was
-/// only slow.
+/// How long an element stays promised to a woken guest, in ns. Then the next guest is woken. If the first was only
+/// slow, one of them finds nothing, and waits again.
 const PROMISE_NS: u64 = 500_000_000;
 
 struct Porter {
     net: Net,
-    /// When each guest has got its oldest promise. That may have ended since.
+    /// The time of each guest's oldest promise, the earliest first. Entries stay after their promises have ended.
     promises: BTreeSet<(u64, WaitId)>,
 }
 
@@ -49,7 +49,7 @@ impl Porter {
         }
     }
 
-    /// Returns the time until the next promise is due.
+    /// Passes on the promises that have timed out. Returns the time until the next one does.
     fn end_overdue_promises(&mut self) -> Option<Duration> {
         loop {
             let (since_ns, id) = *self.promises.first()?;
@@ -67,7 +67,7 @@ impl Porter {
         }
     }
 
-    /// Serves the next clients with what has been promised to a guest at `since_ns`, unless it has come for that.
+    /// Offers the elements that were promised to a guest at `since_ns` to the next waiters, unless it has fetched them.
     fn pass_on(&self, stay: &Stay, since_ns: u64) {
         let mut lapsed = Vec::new();
         for waiter in stay.waiters.borrow().values() {
