@@ -19,6 +19,7 @@ pub(crate) mod schema;
 mod schemas;
 pub(crate) mod score;
 mod sketch;
+mod sums;
 pub(crate) mod terms;
 pub(crate) mod vector;
 pub(crate) mod words;

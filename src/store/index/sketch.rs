@@ -3,7 +3,8 @@
 //! A search is bound by the speed of memory, and sketches take a quarter. Each knows how far it is from its vector, so it gives
 //! a bound on a distance, and no result is lost.
 
-use super::vector::{Metric, Space, Vectors, dot};
+use super::sums::{MAX_BYTES, dot, dot_of_bytes};
+use super::vector::{Metric, Space, Vectors};
 use crate::store::defrag::Mover;
 use crate::store::prefetch::prefetch_lines;
 
@@ -27,7 +28,7 @@ impl Sketch {
         let Vectors::Single(vector) = vectors else { return None };
         let length = dot(vector, vector).sqrt();
         if vector.len() != space.dimensions
-            || vector.len() < MIN_DIMENSIONS
+            || !(MIN_DIMENSIONS..=MAX_BYTES).contains(&vector.len())
             || !SAFE_LENGTHS.contains(&length)
         {
             return None;
@@ -43,11 +44,11 @@ impl Sketch {
     #[inline]
     pub(super) fn least_distance(&self, other: &Sketch, metric: Metric) -> f64 {
         let [a, a_error, b, b_error] = [self.length, self.error, other.length, other.error].map(f64::from);
+        let units = f64::from(dot_of_bytes(&self.rounded, &other.rounded));
         // By Cauchy-Schwarz, an error adds at most its length times that of the other factor.
-        let product = dot(&self.rounded, &other.rounded) * f64::from(self.scale) * f64::from(other.scale)
-            + a * b_error
-            + a_error * (b + b_error);
-        // All sums are rounded, in whatever order the processor adds.
+        let product =
+            units * f64::from(self.scale) * f64::from(other.scale) + a * b_error + a_error * (b + b_error);
+        // The sums of floats are rounded, which must not lose a result either.
         let rounding = 2.0 * self.rounded.len() as f64 * f64::from(f32::EPSILON);
         match metric {
             Metric::L2 => a * a + b * b - 2.0 * product - rounding * (a + b) * (a + b),

@@ -3,11 +3,11 @@
 //! All types but FLOAT64 are kept as `f32`, which holds them exactly. For the cosine they are scaled to length 1 beforehand.
 
 use super::sketch::Sketch;
+use super::sums::{Float, dot, squared_distance};
 use super::{Index, Value};
 use crate::store::budget::Budget;
 use crate::store::defrag::Mover;
 use half::{bf16, f16};
-use simsimd::SpatialSimilarity;
 
 /// How fast vectors come from memory.
 const BYTES_PER_NS: usize = 6;
@@ -116,17 +116,13 @@ impl Space {
     }
 
     /// The least distance of `all` vectors to `target`.
-    fn distance<T: SpatialSimilarity>(self, target: &[T], all: &[T]) -> f64 {
+    fn distance<T: Float>(self, target: &[T], all: &[T]) -> f64 {
         let distance = |vector| match self.metric {
-            Metric::L2 => T::l2sq(target, vector).expect("the lengths are equal"),
+            Metric::L2 => squared_distance(target, vector),
             Metric::InnerProduct | Metric::Cosine => 1.0 - self.rounded(dot(target, vector)),
         };
         all.chunks_exact(self.dimensions).map(distance).fold(f64::NAN, f64::min)
     }
-}
-
-pub(super) fn dot<T: SpatialSimilarity>(a: &[T], b: &[T]) -> f64 {
-    T::dot(a, b).expect("the lengths are equal")
 }
 
 /// The vectors of one document in one field; nearly always there is one.
