@@ -31,7 +31,6 @@ jobs:
   binary:
     needs: version
     runs-on: ubuntu-24.04
-    # A binary that is linked with the runner's own glibc would not run on Debian 12.
     container: rust:1.95-bookworm
     timeout-minutes: 180
     strategy:
@@ -54,12 +53,12 @@ jobs:
           persist-credentials: false
       - name: Build
         run: |
+          packages/cross/install
           if [ "$TARGET" = x86_64-unknown-linux-gnu ]; then
             rustup component add llvm-tools
-            benches/build-dist
+            benches/build-dist --portable
             binary=target/dist/shoal
           else
-            packages/cross/install
             binary=$(packages/cross/build "$TARGET" dist)
           fi
           install -D "$binary" "target/binaries/$TARGET"
