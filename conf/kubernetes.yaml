@@ -129,7 +129,7 @@ spec:
               app.kubernetes.io/name: shoal
       containers:
         - name: shoal
-          image: "shoal:0.3.0"
+          image: "shoal:0.4.0"
           imagePullPolicy: IfNotPresent
           args:
             - --include=/etc/shoal-config/shoal.conf
