@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// How often primaries are asked, and the maximum time a primary spends on one request.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
-/// How often they are asked while clients write faster than that lets them evict.
+/// How often primaries are asked while their evictions lag behind the writes.
 const HURRIED_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Periodically asks primaries to evict keys for this node, as long as it runs.

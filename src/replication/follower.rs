@@ -26,7 +26,7 @@ pub enum Verdict {
     /// This node does not have the record's map yet.
     Early,
     /// The sender is not this partition's primary, the record does not follow the present state, or there is no memory
-    /// for it. It must not count as arrived. Other partitions are not concerned.
+    /// for it. It must not be acknowledged. Other partitions are not affected.
     Wrong,
 }
 
@@ -51,8 +51,8 @@ impl Follower {
     pub fn apply(&mut self, state: &State, record: Record, effects: &[u8]) -> Verdict {
         let head = record.head();
         let is_entry = matches!(record, Record::Entry(_));
-        // Under an older map, this node may have a copy that is about to be given up, together with what was
-        // synced into it.
+        // A catch-up waits for the map under which it began. A map in between may drop this node's copy, and would
+        // drop the parts that were already applied with it.
         if !is_entry && state.cluster.version() < head.origin {
             return Verdict::Early;
         }
@@ -72,7 +72,8 @@ impl Follower {
                         Verdict::Applied
                     }
                     Record::Entry(_) => Verdict::Wrong,
-                    // This copy was to be filled, but has been given up since.
+                    // The copy has been given up since this catch-up began. Note the attempt, so that its entries
+                    // are not applied to a later copy.
                     Record::Begin(_) | Record::Resume(_) if replication.epoch == head.epoch => {
                         guard.expect_catch_up(head.partition, Attempt::of(head), &state.lazyfree);
                         Verdict::Applied
@@ -104,6 +105,7 @@ impl Follower {
             Record::Entry(_) | Record::Part(_) if is_receiving => {
                 self.replay_part(state, guard, head.partition, effects)
             }
+            // The entry was meant for an earlier copy. It may be skipped only if no reply can depend on this node.
             Record::Entry(_) if incoming.is_some_and(|incoming| incoming.excludes(head.stream)) => {
                 if counts_as_in_sync() {
                     Verdict::Wrong
@@ -145,7 +147,7 @@ impl Follower {
                 let Some(last) = named_entry(head, effects) else { return Verdict::Wrong };
                 replication.begin_at(last);
                 replication.restored = None;
-                replication.has_given_way = false;
+                replication.was_dropped_for_memory = false;
                 replication.incoming = Some(Incoming::done(Attempt::of(head)));
                 replication.log_applied(head.partition, &[]);
                 self.changes += guard.replaced_keys() as u64;
@@ -191,7 +193,8 @@ impl Follower {
         for entry in further {
             let mut guard = state.keyspace.enter(question.partition);
             let Some(replication) = &mut guard.replication else { return };
-            // Replicas are attached once all answers that matter are in. They would not get the entries of a later one.
+            // Replicas are attached once all answers that matter are in. Entries from an answer that comes later are
+            // ignored, as those replicas would not get them.
             if replication.role != Role::Promoting
                 || replication.epoch != question.epoch
                 || !replication.replicas.is_empty()
@@ -234,7 +237,7 @@ impl Follower {
     ) -> Verdict {
         let applied = self.replayer.apply_and_hold(state, self.stats.worker(0), partition, guard, effects);
         let Ok(mut guard) = applied else {
-            take_back(state, partition);
+            reset_after_failure(state, partition);
             return Verdict::Wrong;
         };
         if let Some(replication) = &mut guard.replication {
@@ -249,13 +252,16 @@ fn named_entry(head: Head, effects: &[u8]) -> Option<EntryId> {
     Some(EntryId { epoch: u64::from_le_bytes(effects.try_into().ok()?), sequence: head.sequence })
 }
 
-/// Keeps a record that could not be applied from counting for the copy, which may be kept and catch up later.
+/// Resets a copy's last entry after a record has failed to apply, and undoes an unfinished catch-up. The copy may be
+/// kept and catch up later, so it must not claim to have that record.
 #[cold]
-fn take_back(state: &State, number: u8) {
+fn reset_after_failure(state: &State, number: u8) {
     let mut partition = state.keyspace.enter(number);
     partition.abandon_catch_up(number, &state.lazyfree);
     if let Some(own) = &mut partition.replication {
-        EntryId { epoch: own.made_in, sequence: own.sequence } = own.history.last();
+        let last = own.history.last();
+        own.made_in = last.epoch;
+        own.sequence = last.sequence;
     }
 }
 

@@ -34,8 +34,8 @@ const RETRIES: usize = 1000;
 const OFFER_TIME: Duration = Duration::from_secs(10);
 /// The shortest time slice in which parts of a catch-up are applied before the task yields to clients.
 const MIN_SLICE: Duration = Duration::from_micros(200);
-/// The longest time slice for parts of a catch-up. The turns of an overloaded worker are about as long. With a smaller share of
-/// those, a frame would take so long that its sender gives up.
+/// The longest time slice for parts of a catch-up. An overloaded worker spends about this long on its other tasks
+/// between two slices. With shorter slices, a frame would take so long that its sender gives up.
 const MAX_SLICE: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -203,8 +203,8 @@ impl Applier {
         }
     }
 
-    /// Lets others run after a part of a catch-up, which has been applied since `began`. The next slice is as long as their turn was,
-    /// so that a busy worker is shared equally.
+    /// Yields to other tasks if the time slice for catch-ups is used up. `began` is when the part that has just been
+    /// applied started. The next slice is as long as the other tasks ran, so each side gets half of a busy worker.
     async fn give_way(&self, began: Instant) {
         let ended = Instant::now();
         let catch_up_time = CATCH_UP_TIME.get() + (ended - began);
@@ -212,7 +212,7 @@ impl Applier {
         if ended >= self.slice_ends.get() {
             tokio::task::yield_now().await;
             let now = Instant::now();
-            // If the slices of other catch-ups counted, each would lengthen the next.
+            // Subtract the time of other catch-ups, or their slices would keep lengthening each other.
             let turn = (now - ended).saturating_sub(CATCH_UP_TIME.get() - catch_up_time);
             self.slice_ends.set(now + turn.clamp(MIN_SLICE, MAX_SLICE));
         }
@@ -235,6 +235,7 @@ impl Applier {
         while !records.is_empty() {
             expected.begin_next(state);
             let (record, effects) = Record::read(&mut records)?;
+            // Decode a large value before the partition is locked, while the worker serves others.
             if effects.len() >= ahead::MIN_BYTES
                 && let Some(offer) = Box::pin(ahead::decode(state, payload.slice_ref(effects))).await
             {
@@ -243,6 +244,7 @@ impl Applier {
                     drop(offer);
                 });
             }
+            // A running snapshot may have to save the key's large value before the entry changes it.
             if state.snapshots.concern_requests()
                 && let Record::Entry(head) = record
                 && let Some((db, key)) = effect::first_key(effects)

@@ -132,7 +132,7 @@ pub struct Reconciler {
     incarnation: u64,
     /// The initial pace of every catch-up.
     pace: Pace,
-    /// The number of commands processed as of the last [`Reconciler::look`].
+    /// The node's count of client activity as of the last [`Reconciler::look`].
     calls: u64,
     /// When `calls` was last seen to grow.
     served_ns: Option<u64>,
@@ -163,9 +163,10 @@ pub struct Reconciler {
     proposals: VecDeque<Change>,
     /// Whether a map has arrived since the pending change was proposed. That map may already include the change.
     has_map_since_proposal: bool,
-    /// Whether the node is being stopped. What it has not copied in time is lost, so delaying clients is the lesser evil.
+    /// Whether the node is being stopped. Catch-ups then run at the urgent pace even if that delays clients, because
+    /// data that is not copied in time is lost.
     is_leaving: bool,
-    /// The bytes that catch-ups and moves have sent, by which a node that stops sees its progress.
+    /// The bytes that catch-ups and moves have sent. A node that is stopping uses it to see that it makes progress.
     pub(crate) copied_bytes: u64,
     /// The databases without replicas, by the latest map.
     unreplicated: u64,
@@ -176,14 +177,14 @@ pub struct Reconciler {
     actions: Vec<Action>,
 }
 
-/// Replicas that have caught up, and since when.
+/// Replicas that have caught up, each as its partition, period and node, with the time when that was first seen.
 type Finished = VecMap<(u8, Period, NodeId), u64>;
 
 /// A stream, and the progress of its lanes.
 struct StreamProgress {
     stream: Arc<ReplicationStream>,
     lanes: Vec<LaneProgress>,
-    /// When any lane last got an acknowledgement, or much else while it waited for one.
+    /// When any lane last got an acknowledgement, or saw other traffic from the node while it waited for one.
     heard_ns: Option<u64>,
 }
 
@@ -269,7 +270,8 @@ impl Reconciler {
         !self.promoting.is_empty() || self.readers.are_awaited() || map.numbered().any(moves)
     }
 
-    /// The parts of catch-ups after whose acknowledgement [`Reconciler::look`] may send others.
+    /// The oldest unacknowledged part of a catch-up in each lane. When one is acknowledged, [`Reconciler::look`] may
+    /// be able to send more.
     pub fn awaited(&self) -> Awaited {
         let lanes = self.streams.values().flat_map(|progress| progress.stream.lanes().zip(&progress.lanes));
         Awaited(

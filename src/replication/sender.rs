@@ -33,8 +33,9 @@ const CONNECT_ATTEMPTS: usize = 10;
 /// How often to check that the node answers. After one to two intervals without an answer, the unacknowledged entries
 /// are sent to hint holders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// A node that sends this much is working off a backlog. One whose copies are stuck still sends pings and reports.
-const HEARD_BYTES: u64 = 32 << 10;
+/// Bytes received from a node that show that it is overloaded rather than stuck, so that it gets more time to
+/// acknowledge. A few bytes prove nothing, as a node whose replication is stuck still sends pings and reports.
+const TRAFFIC_BYTES: u64 = 32 << 10;
 
 /// Sends `stream` until it ends or breaks.
 pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
@@ -61,7 +62,7 @@ pub(crate) async fn run(worker: Rc<Worker>, stream: Arc<ReplicationStream>) {
         hints_in_flight: Vec::new(),
         checks,
         is_idle: false,
-        heard_bytes: sender.traffic().received_bytes,
+        counted_bytes: sender.traffic().received_bytes,
         stream: Arc::clone(&stream),
         worker: Rc::clone(&worker),
     };
@@ -107,8 +108,8 @@ struct Sending {
     checks: Interval,
     /// Whether the timer is paused, because the node has acknowledged all records.
     is_idle: bool,
-    /// What the link had received when the node last counted as heard, or the timer resumed.
-    heard_bytes: u64,
+    /// The link's count of received bytes when traffic was last noted on the stream, or when the timer resumed.
+    counted_bytes: u64,
 }
 
 impl Sending {
@@ -236,10 +237,10 @@ impl Sending {
     fn check(&mut self) {
         let received_bytes = self.sender.traffic().received_bytes;
         if self.is_idle {
-            self.heard_bytes = received_bytes;
-        } else if received_bytes - self.heard_bytes >= HEARD_BYTES {
-            self.heard_bytes = received_bytes;
-            self.stream.note_heard();
+            self.counted_bytes = received_bytes;
+        } else if received_bytes - self.counted_bytes >= TRAFFIC_BYTES {
+            self.counted_bytes = received_bytes;
+            self.stream.note_traffic();
         }
         for end_of_period in self.hints.tick(&self.worker.state.cluster) {
             drop(self.send_hint(&end_of_period));

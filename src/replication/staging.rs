@@ -89,6 +89,7 @@ pub(crate) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Pre
     Prepared { text, _staged: staged }
 }
 
+/// Sends `bytes` to the replicas of `partition` in parts. `None` if it has none, or one is unreachable or too slow.
 async fn stage(worker: &Worker, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
     let argument = loop {
         if let Some(mut guard) = worker.state.keyspace.try_enter(partition) {

@@ -113,6 +113,7 @@ async fn count_remote(
 ) -> Option<usize> {
     let sender = link(worker, node).await?;
     let left = until.saturating_duration_since(Instant::now());
+    // The wanted count and the time left in ms take four bytes each. The partitions follow.
     let mut question = Vec::with_capacity(8 + partitions.len());
     question.extend_from_slice(&u32::try_from(wanted).unwrap_or(u32::MAX).to_le_bytes());
     question.extend_from_slice(&(left.as_millis() as u32).to_le_bytes());

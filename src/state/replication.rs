@@ -88,7 +88,7 @@ pub struct Replication {
     pub(crate) is_recording: bool,
     /// Whether any effect has contained the whole value of a key. Read only for scratch copies.
     pub(crate) has_put: bool,
-    /// Whether the effects lie in the buffer of a large value, which the log can take over.
+    /// Whether `effects` hold a large value that was encoded ahead. The log may then take their buffer without copying.
     has_encoded: bool,
     /// The version of the map from which this node learned of the current `epoch`.
     pub since: u64,
@@ -116,8 +116,8 @@ pub struct Replication {
 
     /// At a replica: the latest catch-up in this epoch.
     pub(crate) incoming: Option<catch_up::Incoming>,
-    /// Whether the last copy here was dropped for its memory while it was behind.
-    pub(crate) has_given_way: bool,
+    /// Whether this node's last copy was outdated, and was dropped because clients needed the memory.
+    pub(crate) was_dropped_for_memory: bool,
     /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
     pub stream: u64,
     /// The staged arguments that `effects` refer to.
@@ -154,7 +154,7 @@ impl Replication {
             stream: 0,
             history: History::with_limit(history::MIN_BYTES),
             incoming: None,
-            has_given_way: false,
+            was_dropped_for_memory: false,
             recent: Recent::default(),
             completions: Completions::default(),
             replicas: Vec::new(),
@@ -268,7 +268,7 @@ impl Replication {
         for (db, key) in &changed {
             visit(self, *db, key);
         }
-        debug_assert!(self.changed.is_empty(), "telling of a change changes nothing");
+        debug_assert!(self.changed.is_empty(), "the visitor changes no key");
         // Put the vector back to reuse its allocation.
         self.changed = changed;
         self.forget_changed();
@@ -322,8 +322,8 @@ impl Replication {
         self.commit_with(partition, Haste::Now);
     }
 
-    /// [`Replication::commit`] for a step of a distributed transaction. Unless its `haste` is [`Haste::Now`], whoever relies on it
-    /// must wait for [all entries](Replication::add_all_waits).
+    /// [`Replication::commit`] for a step of a distributed transaction. Unless `haste` is [`Haste::Now`], ordinary replies
+    /// do not wait for the entry, so a caller that relies on it must wait for [all entries](Replication::add_all_waits).
     #[inline]
     pub(crate) fn commit_with(&mut self, partition: u8, haste: Haste) {
         if !self.effects.is_empty() {
@@ -402,7 +402,8 @@ impl Replication {
         }
     }
 
-    /// Remembers the changed keys again, as their effects will be in a later entry than the one that has just been sent.
+    /// Adds the changed keys to the history again. They were recorded under the entry that has just been sent, but their
+    /// effects are not written yet, and will be in a later one.
     #[cold]
     fn remember_changed(&mut self) {
         for (db, key) in self.changed.clone() {
@@ -425,8 +426,8 @@ impl Replication {
             self.add_arrivals(waits);
         }
         for replica in &self.replicas {
-            let allowed = if at_once { FAR_BEHIND / replica.stream.lanes().count() as u64 } else { 0 };
-            if replica.in_sync && !replica.lane().is_safe(replica.awaited.saturating_sub(allowed)) {
+            let allowed_lag = if at_once { FAR_BEHIND / replica.stream.lanes().count() as u64 } else { 0 };
+            if replica.in_sync && !replica.lane().is_safe(replica.awaited.saturating_sub(allowed_lag)) {
                 waits.add(replica.lane(), replica.awaited);
             }
         }

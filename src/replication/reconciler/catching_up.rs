@@ -16,7 +16,7 @@ use crate::state::replication::catch_up::{Answer, CatchUp, Query};
 
 /// How many copies of one node are compared at a time. They share their round trips.
 const COMPARISONS_PER_NODE: usize = 8;
-/// The slices of surveys that one [`Reconciler::look`] does for each node. New maps wait meanwhile.
+/// The most slices of checksum work that one [`Reconciler::look`] does for each node. New maps wait meanwhile.
 const SLICES_PER_LOOK: usize = 32;
 
 /// The batches of queries to other nodes.
@@ -27,12 +27,13 @@ pub(super) struct Queries {
     failing_since_ns: VecMap<NodeId, u64>,
 }
 
-/// A catch-up that is under way. They are worked on in this order.
+/// A catch-up that is under way. Tasks are worked on in the derived order, so the order of the fields sets their priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Task {
     is_full: bool,
     /// False once the catch-up is comparing or sending.
     awaits_turn: bool,
+    /// False while the partition's promotion waits for this catch-up.
     is_served: bool,
     /// The partition's rank by urgency.
     rank: usize,
@@ -104,9 +105,10 @@ impl Reconciler {
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
             let Partition { replication, dbs, .. } = &mut *partition;
             for replica in replication.iter_mut().flat_map(|own| &mut own.replicas) {
-                let Some(catch_up) = replica.catch_up.as_mut().filter(|_| !replica.stream.is_broken()) else {
+                let Some(catch_up) = &mut replica.catch_up else { continue };
+                if replica.stream.is_broken() {
                     continue;
-                };
+                }
                 catch_up.bound_memory(dbs);
                 let awaits_turn = !catch_up.is_comparing() && !catch_up.has_begun();
                 let task = Task {
@@ -128,31 +130,43 @@ impl Reconciler {
             // A promotion sends its parts itself, as fast as it can.
             for task in tasks.iter().filter(|task| task.is_served) {
                 let is_last = is_last_copy(map, &map.partitions[usize::from(task.number)]);
-                if !self.send_parts(state, task.number, node, is_last, now_ns) && task.is_full {
+                let is_done = self.send_parts(state, task.number, node, is_last, now_ns);
+                // Full syncs run one after the other.
+                if !is_done && task.is_full {
                     break;
                 }
             }
             self.ask(state, node, &tasks);
-            left.extend(left_to_do(state, node, &tasks).map(|of_node| (node, of_node)));
+            if let Some(left_for_node) = left_to_do(state, node, &tasks) {
+                left.insert(node, left_for_node);
+            }
         }
         self.is_catching_up = !left.is_empty();
         state.cluster.syncs.lock().left = left;
     }
 
     /// Sends `node` as many parts of a partition as the pace allows; returns whether the last one has been sent.
-    fn send_parts(&mut self, state: &State, number: u8, node: NodeId, is_last: bool, now_ns: u64) -> bool {
+    /// `is_last_copy` says that the new copy is about to be the partition's only one.
+    fn send_parts(
+        &mut self,
+        state: &State,
+        number: u8,
+        node: NodeId,
+        is_last_copy: bool,
+        now_ns: u64,
+    ) -> bool {
         while let Some(mut partition) = state.keyspace.enter_unless_scripted(number) {
             let Some(catch_up) = partition.catch_up(node) else { return true };
             let Some(pace) = self.streams.get_mut(&node).and_then(|progress| progress.pace_of(&partition))
             else {
                 break;
             };
-            // A hand-over is reported once no record is on its way, and that must stay so.
+            // A hand-over may have been reported because no record was in flight, so none may be sent after that.
             let is_demoting = partition.replication.as_ref().is_some_and(|own| own.role == Role::Demoting);
             if is_demoting
                 || !catch_up.is_ready()
                 || !pace.has_room(now_ns)
-                || partition.lacks_room(node, is_last).is_some()
+                || partition.lacks_room(node, is_last_copy).is_some()
                 || !partition.ask_for_rest(state.cluster.now_ns())
             {
                 break;
@@ -258,7 +272,7 @@ fn compare(state: &State, node: NodeId, tasks: &[Task]) {
     }
 }
 
-/// [`Partition::continue_catch_up`], which also counts the part and a catch-up that ends with it.
+/// Calls [`Partition::continue_catch_up`], and updates the statistics of bytes sent and catch-ups finished.
 pub(super) fn send_part(
     state: &State,
     partition: &mut Partition,
@@ -270,10 +284,12 @@ pub(super) fn send_part(
     let (end, bytes) = partition.continue_catch_up(number, node, size)?;
     let mut syncs = state.cluster.syncs.lock();
     syncs.bytes += bytes as u64;
-    match cause {
-        _ if partition.catch_up(node).is_some() => {}
-        Some(cause) => syncs.full_syncs[cause as usize] += 1,
-        None => syncs.catch_ups += 1,
+    let has_ended = partition.catch_up(node).is_none();
+    if has_ended {
+        match cause {
+            Some(cause) => syncs.full_syncs[cause as usize] += 1,
+            None => syncs.catch_ups += 1,
+        }
     }
     Some((end, bytes))
 }

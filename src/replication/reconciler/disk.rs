@@ -31,7 +31,7 @@ const RELAPSE_NS: u64 = 3600 * SECOND_NS;
 #[derive(Default)]
 pub(super) struct Watch {
     checked_ns: u64,
-    /// The position in the log whose storing is being timed.
+    /// The position in the log that the disk is expected to reach next.
     awaited: u64,
     /// How long the log has taken so far to store `awaited`.
     waited_ns: u64,
@@ -62,7 +62,8 @@ impl Probation {
             let longer_ns = if is_relapse { self.length_ns * PROBATION_FACTOR } else { 0 };
             self.length_ns = longer_ns.clamp(MIN_PROBATION_NS, MAX_PROBATION_NS);
         }
-        // Files may be much smaller than the data in memory, so a disk with little room is tried in the end.
+        // A disk with little room gets the longest probation, but not an endless one: files may be much smaller than
+        // the data in memory.
         let length_ns = if has_room { self.length_ns } else { MAX_PROBATION_NS };
         if fails {
             self.is_on = true;

@@ -38,14 +38,8 @@ impl Reconciler {
         };
         let last = |number| {
             let partition = state.keyspace.enter_unless_scripted(number)?;
-            Some(
-                partition
-                    .replication
-                    .as_ref()
-                    .filter(|replication| replication.is_whole)?
-                    .last_entry()
-                    .into(),
-            )
+            let replication = partition.replication.as_ref()?;
+            replication.is_whole.then(|| replication.last_entry().into())
         };
         let announced = Saved::Snapshots(saved::latest([&files, &(0..=u8::MAX).map(last).collect()]));
         Change::Several(vec![

@@ -6,8 +6,8 @@
 //! | `due` | its share without the members that are [written off](absence) | evict keys, but must leave headroom for writes |
 //! | any number | standing in for a member that is expected back | take free memory only, and give way to keys |
 //!
-//! Quotas count only the usual copies, so a full cache keeps no partition from being copied. What follows for memory is
-//! published in `state/keyspace/evict/copies.rs`; `room.rs` gives up the copies that do not fit.
+//! Quotas count only the usual copies, so a full cache does not prevent a partition from being copied. The resulting
+//! limits are published in `state/keyspace/evict/copies.rs`; `room.rs` gives up the copies that do not fit.
 
 use crate::cluster::capacity::{self, Capacity};
 use crate::cluster::metadata::{Assignment, Metadata, NodeId, Settings};
@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The plan may give a node this many copies more than its share.
 const UNEVEN_COPIES: usize = 2;
-/// Partitions differ in size, so a quota grows by one part in this many more than the number of copies.
+/// A quota that is raised for extra copies gets a margin of itself divided by this number, as partitions differ in size.
 const UNEVEN_SIZE_DIVISOR: u64 = 16;
 
 /// What a node knows of its copies.
@@ -48,7 +48,7 @@ pub(super) struct Holding {
     is_short_of_primaries: bool,
     /// The absent members that are expected back, each with the time when it was first missed.
     awaited: VecMap<NodeId, u64>,
-    /// Since when `maxmemory` has been lower than the partitions are placed for.
+    /// Since when `maxmemory` has been below the limit for which the plan has placed this node's copies.
     lowered_ns: Option<u64>,
     /// The number of this node's in-sync copies.
     pub(super) held: usize,
@@ -64,7 +64,7 @@ pub(super) struct Holding {
     due: usize,
     /// By how many copies `due` may be too low.
     due_margin: usize,
-    /// A new copy is [`Claim::Returned`] if the node has at most this many with it.
+    /// A new copy is [`Claim::Returned`] if it brings the node's number of copies to at most this.
     returned: usize,
     /// The partitions whose copies this node may give up to free memory.
     pub(super) sheddable: Vec<u8>,
@@ -117,7 +117,8 @@ impl Holding {
     /// How many copies of each claim the node gives up when clients need the memory, the weakest claim first.
     pub(super) fn sheddable_counts(&self) -> impl Iterator<Item = (Claim, usize)> + use<> {
         let beyond = |count: usize| self.held.saturating_sub(count).min(self.sheddable.len());
-        // Once the member is back, these copies move to it, and dropping them would leave their partitions with one.
+        // Copies that stand in for an absent member are shed only while it is away. Once it is back they move to it,
+        // and dropping them meanwhile would leave their partitions with a single copy.
         let free = if self.awaited.is_empty() { 0 } else { beyond(self.due + self.due_margin) };
         [(Claim::Free, free), (Claim::Extra, beyond(self.usual))].into_iter().filter(|(_, count)| *count > 0)
     }
@@ -176,7 +177,8 @@ impl Holding {
         self.usual = self.held_when_complete().unwrap_or(0).max(self.share);
         let expected: Vec<NodeId> =
             holders.into_iter().filter(|node| !absence::is_written_off(map, *node)).collect();
-        // If the share has hardly grown, the number held at rest is exact, and any further copy is another node's.
+        // If the share has hardly grown, the number held at rest is a better value than the estimate, and needs no
+        // margin: any further copy stands in for another node.
         let share = share_among(&expected, map.copies);
         if let Some(held) = self.when_at_rest
             && held + UNEVEN_COPIES >= share
@@ -196,7 +198,7 @@ impl Holding {
         self.sheddable = map.numbered().filter(may_go).map(|(number, _)| number).collect();
     }
 
-    /// Whether the node held its copy of `partition` before it stood in for another.
+    /// Whether the node held its copy of `partition` when the cluster was last complete, so that it is no stand-in.
     pub(super) fn is_usual(&self, partition: u8) -> bool {
         self.when_complete.is_some_and(|in_sync| in_sync.contains(partition))
     }
@@ -225,7 +227,7 @@ impl Holding {
         if copies::would_fit(state, before.unwrap_or(self.share), whole) { most } else { 0 }
     }
 
-    /// Keeps a lower `maxmemory` from evicting keys until the plan has moved to other nodes what it can.
+    /// Delays eviction after `maxmemory` has been lowered, until the plan has moved as many copies away as it can.
     fn follow_limit(&mut self, state: &State, map: &Metadata, me: NodeId, now_ns: u64) {
         let copies = &state.eviction.copies;
         let limit = match state.config.size(id::MAXMEMORY) {
@@ -260,10 +262,11 @@ impl Holding {
         let configured_quota = state.caches.quota(db) as u64;
         // After its share has shrunk, the node still holds the old copies until the plan has moved them.
         let share = if self.is_at_rest { self.share } else { self.share.max(self.usual.min(self.involved)) };
-        let for_size = for_larger_share(map, configured_quota, share, map.copies);
-        let quota = configured_quota.saturating_add(for_size);
+        let for_share = for_larger_share(map, configured_quota, share, map.copies);
+        let quota = configured_quota.saturating_add(for_share);
+        // The number of copies that hold keys of this cache, and the allowance that applies even without extra copies.
         let mut count = self.involved;
-        let mut least = for_size;
+        let mut least = for_share;
         if !is_replicated {
             // Only primaries have the keys of this cache, so count the partitions that are served here.
             let led = map
@@ -279,8 +282,8 @@ impl Holding {
         if count <= self.usual.min(self.due) {
             return Some(least);
         }
-        // Partitions can differ widely, as a whole queue may be one key, so the extra ones are also measured. That
-        // counts for at most one quota, which is all that they could take on another node.
+        // Partitions can differ widely in size, as a whole queue may be one key, so the extra ones are also measured.
+        // The measured bytes are capped at one quota, which is all that they could have taken on another node.
         let mut measured = 0;
         if let Some(usual) = self.when_complete {
             for (number, _) in map
@@ -300,7 +303,7 @@ impl Holding {
         };
         // Once a member is written off, only what cannot be evicted needs more room.
         let for_others = beyond(self.due).max(copies::kept_in_cache(state, db, beyond(self.usual)));
-        Some(for_size.saturating_add(for_others).max(least))
+        Some(for_share.saturating_add(for_others).max(least))
     }
 }
 

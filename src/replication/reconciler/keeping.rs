@@ -21,11 +21,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// A history takes at most its partition's memory divided by this number.
 const HISTORY_DIVISOR: usize = 64;
-/// While a copy is behind, it may take this much in any case, unless that is more than the same part of `maxmemory`.
+/// While a copy is behind, the history of even a small partition may take this much. It is capped so that all histories
+/// together take at most `maxmemory` divided by [`HISTORY_DIVISOR`].
 const NEEDED_HISTORY_BYTES: usize = 128 << 10;
-/// It never takes more than this, as it is read under the partition's lock.
+/// The maximum size of a history. It is read under the partition's lock, so a larger one would delay clients.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
-/// While all copies are in sync, names are dropped after one to two of these periods, in ns. It grows with the length of leases.
+/// While all copies are in sync, a history drops its key names after one to two of these periods, in ns. The period is
+/// stretched with the length of leases.
 const HISTORY_PERIOD_NS: u64 = 5_000_000_000;
 /// A replica counts as behind once it has acknowledged nothing for this long, in ns.
 const SILENCE_NS: u64 = 100_000_000;
@@ -36,15 +38,17 @@ pub(super) struct Keeping {
     pub(super) kept: VecSet<u8>,
     /// The partitions of which a copy is worth keeping, by the latest map.
     pub(super) wanted: PartitionSet,
-    /// When this node was last seen to have a lease. It hears only after a pause that its copies have fallen behind during it.
+    /// When this node was last seen to have a lease. It serves as the time at which its copies fell behind, because a
+    /// paused node learns of that only afterwards.
     pub(super) leased_ns: Option<u64>,
     /// When the histories were last aged.
     aged_ns: u64,
-    /// The bytes of each history, when its partition was last free to be looked at.
+    /// The size of each partition's history, as of the last time that the partition could be locked.
     history_bytes: Vec<usize>,
 }
 
-/// The partitions that node `me` is to get back, or that lack a copy.
+/// The partitions of which node `me` should keep an outdated copy: those that the map gives it, that are not served, that
+/// it is to get back, or that lack a copy. The last two count only if the copy is not known to be too large for it.
 pub(super) fn wanted(map: &Metadata, me: NodeId) -> PartitionSet {
     let homes = Homes::of(map);
     let shortages = Shortage::all(map);
@@ -66,14 +70,15 @@ fn serving_copies(map: &Metadata, assignment: &Assignment) -> usize {
 }
 
 impl Reconciler {
-    /// Drops the kept copies that are no longer wanted, and as many others as are in the way of keys.
+    /// Drops the kept copies that are no longer wanted, and as many others as needed to free memory for clients.
     pub(super) fn review_kept(&mut self, state: &State, map: &Metadata, now_ns: u64) {
         let mut is_short = !self.keeping.kept.is_empty() && copies::must_drop_kept(state);
-        let mut given_way = 0;
-        // The first partitions are the first to catch up.
+        let mut dropped_for_memory = 0;
+        // Drop the highest numbers first, because the lowest are the first to catch up.
         for number in Vec::from_iter(self.keeping.kept.iter().rev().copied()) {
             let Some(mut partition) = state.keyspace.enter_unless_scripted(number) else { continue };
             let is_wanted = self.keeping.wanted.contains(number);
+            // The copy is in the middle of a catch-up.
             if partition.has_fallback() {
                 continue;
             }
@@ -82,16 +87,19 @@ impl Reconciler {
             } else if (is_short || !is_wanted) && self.restoring.is_live(map, number, now_ns) {
                 self.keeping.kept.remove(&number);
                 drop_kept(state, &mut partition, number, is_wanted);
-                given_way += usize::from(is_wanted);
+                dropped_for_memory += usize::from(is_wanted);
                 is_short = is_short && copies::must_drop_kept(state);
             }
         }
-        if given_way > 0 {
-            tracing::warn!("this node drops {given_way} copies that were behind, as clients need the memory");
+        if dropped_for_memory > 0 {
+            tracing::warn!(
+                "this node drops {dropped_for_memory} copies that were behind, as clients need the memory"
+            );
         }
         self.publish_kept(state);
     }
 
+    /// Tells eviction and the statistics about the kept copies.
     pub(super) fn publish_kept(&self, state: &State) {
         state.eviction.copies.has_kept.store(!self.keeping.kept.is_empty(), Relaxed);
         state.cluster.syncs.lock().kept_copies = self.keeping.kept.len();
@@ -123,14 +131,15 @@ impl Reconciler {
         for (number, assignment) in map.numbered() {
             let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
             let is_in_use = partition.replication.as_ref().is_some_and(|own| own.history.bytes() > 0);
-            // Sampling the keys of all partitions would be most of what an idle node does.
-            let share = is_in_use.then(|| partition.about_bytes() as usize / HISTORY_DIVISOR);
+            // Estimating the size samples keys. Skip that for empty histories, or it would be most of an idle node's work.
+            let usual_limit = is_in_use.then(|| partition.about_bytes() as usize / HISTORY_DIVISOR);
             let Some(own) = &mut partition.replication else { continue };
             let is_needed = !has_lease
                 || own.restored.is_some()
                 || serving_copies(map, assignment) < possible
                 || assignment.replicas().iter().any(is_silent);
-            let limit = share.unwrap_or(own.history.limit()).max(if is_needed { needed_bytes } else { 0 });
+            let limit =
+                usual_limit.unwrap_or(own.history.limit()).max(if is_needed { needed_bytes } else { 0 });
             own.history.set_limit(limit.clamp(history::MIN_BYTES, MAX_HISTORY_BYTES), is_needed);
             if is_due && !is_needed {
                 own.history.age();
@@ -141,15 +150,15 @@ impl Reconciler {
     }
 }
 
-/// Drops the kept copy of partition `number`. `gives_way` says that its memory is needed.
-fn drop_kept(state: &State, partition: &mut Partition, number: u8, gives_way: bool) {
+/// Drops the kept copy of partition `number`. `is_for_memory` says that its memory is needed.
+fn drop_kept(state: &State, partition: &mut Partition, number: u8, is_for_memory: bool) {
     partition.abandon_catch_up(number, &state.lazyfree);
     if let Some(own) = &mut partition.replication {
         debug_assert!(matches!(own.role, Role::Replica | Role::None), "a primary needs its copy");
         own.is_whole = false;
         own.restored = None;
         own.stream = 0;
-        own.has_given_way = gives_way;
+        own.was_dropped_for_memory = is_for_memory;
         own.history.restart(EntryId::default());
         own.log(Item::Drop(number));
     }

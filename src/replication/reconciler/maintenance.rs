@@ -25,8 +25,9 @@ const TIDY_INTERVAL_NS: u64 = 500_000_000;
 /// A node without commands and acknowledgements for this long is idle, in ns.
 const IDLE_AFTER_NS: u64 = 1_000_000_000;
 
-/// A lane's timeout is multiplied by this while the node acknowledges other lanes, or sends much else. The lane may wait behind
-/// the backlog of an overloaded link, for a partition, or for a worker of a node that does not say when it is busy.
+/// A lane's timeout is multiplied by this while the node acknowledges other lanes, or sends other traffic. The node is
+/// alive then, and the lane may just be waiting: behind the backlog of an overloaded link, for a partition's lock, or
+/// for a busy worker of a node that does not report when it is busy.
 const LANE_TIMEOUT_FACTOR: u64 = 4;
 
 /// How long the node of `stream` may take to acknowledge anything.
@@ -41,7 +42,8 @@ impl Reconciler {
     /// changed, and periodically.
     pub fn look(&mut self, state: &State, now_ns: u64) -> Vec<Action> {
         let map = state.cluster.map();
-        // A successor that is cut off or busy may ask for hints only after minutes.
+        // Hints age only while the cluster is healthy: a new primary that is cut off or busy may ask for them only
+        // after minutes.
         let cluster = &state.cluster;
         if cluster.has_lease() && cluster.local_map().is_all_served() && !cluster.is_any_busy(now_ns) {
             state.hints.expire(now_ns);
@@ -200,9 +202,10 @@ impl Reconciler {
 
     /// Marks streams that make no progress as broken; returns the changes that cut off their nodes.
     fn cut_off_stuck(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Vec<Change> {
-        let (cluster, me) = (&state.cluster, self.me);
+        let cluster = &state.cluster;
+        let me = self.me;
         let incarnation = self.incarnation;
-        let serves = !self.is_leaving
+        let serves_clients = !self.is_leaving
             && self.served_ns.is_some_and(|served_ns| now_ns - served_ns < SERVING_TIMEOUT_NS);
         let mut cuts = Vec::new();
         for (node, progress) in &mut self.streams {
@@ -217,8 +220,8 @@ impl Reconciler {
                 // them.
                 let previous_end = std::mem::replace(&mut progress.end, lane.end());
                 lane.hurry(previous_end);
-                progress.pace.arrived(acked, now_ns, serves);
-                if lane.take_heard() || acked != progress.acked {
+                progress.pace.arrived(acked, now_ns, serves_clients);
+                if lane.take_traffic() || acked != progress.acked {
                     *heard_ns = Some(now_ns);
                 }
                 if acked != progress.acked || acked >= lane.end() {
@@ -272,12 +275,14 @@ impl Reconciler {
             Some(Outcome::Refused(_)) | None => {}
             // The replica may have a new copy by now, which may have to be cut off as well.
             Some(_) if self.has_map_since_proposal => {}
-            Some(_) => drop(self.cut_off.insert(replica)),
+            Some(_) => {
+                self.cut_off.insert(replica);
+            }
         }
     }
 
     /// Sends more keys of unreplicated caches before a hand-over. Returns `None` while the hand-over must wait for
-    /// that.
+    /// that, and `Some` if there is nothing to send now.
     fn move_unreplicated(
         &mut self,
         state: &State,

@@ -92,7 +92,7 @@ struct Round {
     number: u32,
     /// The round ends when a part after this position is acknowledged.
     after: u64,
-    /// The largest window that would meet the allowed delay, by the best delivery rate of this round.
+    /// The largest window that would meet the allowed delay, given the best delivery rate of this round.
     possible_window: usize,
     /// Whether a part took too long.
     is_late: bool,

@@ -69,8 +69,9 @@ impl Promotion {
         let unheard: VecSet<NodeId> = unheard.collect();
         let can_answer = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
         let may_answer: VecSet<NodeId> = unheard.iter().copied().filter(can_answer).collect();
-        // A hint holder that refuses connections may only be behind a network split. It is waited for if a split alone
-        // could hide entries, but not if that would also take the loss of other hint holders.
+        // A hint holder that refuses connections has probably ended, but may just be cut off by the network. It is
+        // waited for if the hint holders that can still answer could be the only ones with an entry. It is not if an
+        // entry could be missed only because other hint holders are lost too.
         let may_be_split = hint_holders::may_lack(&self.hint_holders, &may_answer);
         let is_awaited = |node: &NodeId| may_be_split || !self.refusing.contains(node);
         // A hint holder is waited for as long as the leader would wait for a node's copies.
@@ -183,6 +184,7 @@ impl Reconciler {
         {
             return;
         }
+        // Every in-sync replica must have said where its copy ends.
         let position_of = |node: &NodeId| {
             let answer = promotion.answers.get(node).copied().flatten()?;
             Some((*node, answer.last))
@@ -191,6 +193,7 @@ impl Reconciler {
         else {
             return;
         };
+        // A joining node that may count as in sync at any moment was not asked, so it catches up again.
         positions.extend(self.reported_of(number, assignment).map(|node| (node, None)));
         let begun = assignment.given_up;
         let mut partition = state.keyspace.enter(number);

@@ -19,7 +19,7 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Whether the map has yet to take effect anywhere.
+    /// Whether read leases still delay the map for some partition or stream.
     pub(super) fn are_awaited(&self) -> bool {
         !self.held_back.is_empty() || !self.streams.is_empty()
     }

@@ -7,7 +7,8 @@
 //! | this node has been deposed | the map that says so. All streams are then lost, and replies that wait for them fail |
 //! | they do not fit its copy | the map without that copy. The plan then makes a new one |
 //!
-//! The primary need not know which it is: the change that gives up the copy names the epoch, and fails in the first two cases.
+//! The primary need not know which case it is. It always proposes to drop the copy. That change names the epoch, so it
+//! fails in the first two cases.
 
 use super::Reconciler;
 use crate::cluster::metadata::Change;

@@ -45,8 +45,9 @@ pub(super) struct Restoring {
     to_ask: Vec<NodeId>,
     /// The partitions of which each node's files have a better copy than any that is known to be loaded.
     wanted: VecMap<NodeId, PartitionSet>,
-    /// The homes of the partitions, and for how long one that may run is waited for if no copy is found without it.
+    /// The homes of the partitions. A home may have kept an outdated copy in memory.
     homes: Homes,
+    /// How long a partition of which no copy has been found waits for a home that does not answer.
     home_patience_ns: u64,
     /// The partitions whose copies here have been out of sync since they were loaded.
     pub(super) out_of_sync: PartitionSet,
@@ -107,6 +108,7 @@ impl Restoring {
             let on_disk = nodes.iter().filter_map(|node| Some((copy(node)?.last()?, *node)));
             on_disk.max().filter(|(last, _)| Some(*last) > local_last)
         };
+        // An in-sync replica with a better copy takes over at once.
         if let Some(live) = replicas.iter().find(|node| copy(node) == Some(Copy::Live)) {
             let mut changes = hand_over(number, assignment, *live);
             changes.push(Change::DropCopy { partition: number, epoch: epoch + 1, node: me });
@@ -115,6 +117,7 @@ impl Restoring {
         if let Some((_, better)) = best(replicas) {
             return Remedy::Propose(hand_over(number, assignment, better));
         }
+        // Otherwise wait for every member that may have a better copy than the best one found so far.
         let others = map.members.values().filter(|other| other.id != me && !other.witness);
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
         let elsewhere = best(&others);
@@ -128,8 +131,9 @@ impl Restoring {
         let may_have_better = |node: &NodeId| match files.get(*node) {
             _ if replicas.contains(node) => true,
             Some(Saved::Snapshots(_)) => false,
-            // The node's log ended when it lost its copy, or its release does not report what it has saved. It matters
-            // only if no copy was found, or if our own disk had failed, so that we were in sync only in memory.
+            // The node has a log, or runs a release that does not report its files. It is not in sync, so its files are
+            // usually older than ours. They matter only if no copy was found, or if our own disk had failed, so that
+            // our log lacks entries that we had in memory.
             _ => {
                 let is_doubtful = found.is_none() || disks::is_failing(map, me);
                 is_doubtful
@@ -157,6 +161,7 @@ impl Restoring {
         if !awaited.is_empty() {
             return Remedy::Wait(awaited);
         }
+        // The wait is over. Drop the replicas that have not answered, and then use the best copy.
         let lost = replicas.iter().filter(|node| copy(node).is_none());
         let drops: Vec<_> =
             lost.map(|node| Change::DropCopy { partition: number, epoch, node: *node }).collect();
@@ -169,8 +174,8 @@ impl Restoring {
         Remedy::Propose(changes)
     }
 
-    /// Whether this node's log of partition `number`, which ends in the epoch `made_in`, is the best copy only because the nodes in
-    /// sync have been given up, or have come back without their disks.
+    /// Whether this node's log of partition `number` may lack acknowledged writes. It is then the best copy only because
+    /// the in-sync nodes have been given up, or have come back without their disks. The log ends in epoch `made_in`.
     fn is_log_behind(&self, map: &Metadata, number: u8, made_in: u64) -> bool {
         let assignment = &map.partitions[usize::from(number)];
         let has_copy =
@@ -193,7 +198,8 @@ impl Restoring {
         }
     }
 
-    /// Whether the primary of partition `number` is known to have a live copy, so that it needs no other. If not, it is asked.
+    /// Whether the primary of partition `number` is known to have a live copy, so that it will not need a kept one.
+    /// If that is not known, the primary is asked for its inventory.
     pub(super) fn is_live(&mut self, map: &Metadata, number: u8, now_ns: u64) -> bool {
         let assignment = &map.partitions[usize::from(number)];
         let Some(primary) = assignment.primary().filter(|node| map.serves(*node)) else { return false };
@@ -219,7 +225,8 @@ impl Reconciler {
         std::mem::take(&mut self.restoring.to_ask)
     }
 
-    /// The partitions that `node` is to load from its files when it is asked. It then calls [`Reconciler::note_loaded`].
+    /// The partitions that `node` is to load from its files when it is asked for its inventory. After loading them,
+    /// that node calls its own [`Reconciler::note_loaded`].
     pub fn wanted_of(&self, node: NodeId) -> PartitionSet {
         self.restoring.wanted.get(&node).copied().unwrap_or_default()
     }
@@ -293,8 +300,10 @@ impl Reconciler {
             self.restoring.ask(*node, map.is_up(*node), now_ns);
         }
         awaited.retain(|node, _| !map.is_up(*node));
-        if let count @ 1.. = begun_empty {
-            tracing::warn!("{count} partitions begin again, empty: no node has them in memory or in a file");
+        if begun_empty > 0 {
+            tracing::warn!(
+                "{begun_empty} partitions begin again, empty: no node has them in memory or in a file"
+            );
         }
         self.report_missing(state, map, &awaited, now_ns);
         (!changes.is_empty()).then_some(Change::Several(changes))
@@ -331,14 +340,15 @@ impl Reconciler {
         let Some(mut replication) = partition.replication.take() else { return };
         let is_from_snapshot =
             replication.restored.is_some_and(|restored| restored.source == Source::Snapshot);
-        let is_given_up = !is_from_snapshot && self.restoring.is_log_behind(map, number, replication.made_in);
+        let is_log_behind =
+            !is_from_snapshot && self.restoring.is_log_behind(map, number, replication.made_in);
         let behind_since_ns = replication.restored.and_then(|restored| restored.behind_since_ns);
         let sharding = state.keyspace.sharding();
         let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
         if !replication.is_whole {
             state.cluster.note_begun_empty(map.version);
             replication.begin_empty(number, now_ns);
-        } else if is_given_up || behind_since_ns.is_some() {
+        } else if is_log_behind || behind_since_ns.is_some() {
             let how = behind_since_ns.map_or_else(
                 || "is from before this node's restart".into(),
                 |since_ns| format!("fell behind about {:.0} s ago", (now_ns - since_ns) as f64 / 1e9),
@@ -349,7 +359,7 @@ impl Reconciler {
                  entry {sequence} of epoch {epoch} are lost"
             );
             state.cluster.note_begun_empty(map.version);
-            stand_in(state, partition, &mut replication, number, now_ns);
+            prepare_outdated_copy(state, partition, &mut replication, number, now_ns);
         }
         // The sharding has changed since the file was written. With regions, keys may now belong to other partitions.
         if filed_by != sharding.unsharded && sharding.version != 0 {
@@ -364,7 +374,7 @@ impl Reconciler {
                 replication.note_cleared(number, db);
             }
         }
-        if is_from_snapshot || is_given_up {
+        if is_from_snapshot || is_log_behind {
             partition.suspect_keys(state, replication.effects());
             replication.commit(number);
         }
@@ -383,7 +393,7 @@ impl Reconciler {
 }
 
 /// Prepares the copy of partition `number`, which is known to lack acknowledged writes, for being served.
-fn stand_in(
+fn prepare_outdated_copy(
     state: &State,
     partition: &mut Partition,
     replication: &mut Replication,
@@ -393,11 +403,11 @@ fn stand_in(
     replication.completions.restart(now_ns);
     replication.completions.count_from(replication.since);
     partition.withhold_pending_writes();
-    // Whoever saves snapshots has chosen old values over none.
+    // An operator who has turned on snapshots prefers old values to none, so all keys stay.
     if matches!(state.saved(), Some(Saved::Snapshots(_))) {
         return;
     }
-    // The clients of a cache that evicts expect misses, but no old values.
+    // The clients of a cache expect misses, but not outdated values. So drop every key that could have been evicted.
     for db in 0..state.keyspace.databases() {
         let policy = POLICIES[state.caches.policy(&state.config, db)];
         if policy.starts_with("allkeys") && !partition.dbs[db].holds_nothing() {

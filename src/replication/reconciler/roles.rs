@@ -148,6 +148,7 @@ impl Reconciler {
             replication.read_lease = None;
         }
         replication.set_unreplicated(number, self.unreplicated);
+        // A copy that drops out of sync is kept, but marked as outdated.
         if falls_behind(&replication, assignment, self.me) && self.keeping.wanted.contains(number) {
             replication.count_unnumbered();
             replication.recent.clear();
@@ -156,6 +157,8 @@ impl Reconciler {
         }
         if is_new_epoch {
             debug_assert!(replication.epoch < assignment.epoch, "maps are adopted in order");
+            // Keys of unreplicated caches survive a change of primary only if a hand-over has moved them here, or if
+            // this node had them before it joined the cluster.
             let was_handed_here = is_primary && assignment.was_handed_over;
             let has_moved_here = replication.moving.take().is_some() && was_handed_here;
             let is_first_live_epoch = replication.epoch == 0 && replication.restored.is_none();
@@ -176,6 +179,7 @@ impl Reconciler {
         } else if assignment.involves(self.me) {
             become_replica(&mut replication, assignment.epoch, is_in_sync);
         } else if replication.restored.is_some() && replication.is_whole {
+            // The map gives this node no copy, but it keeps its outdated one: see `keeping.rs`.
             replication.replicas.clear();
             replication.role = Role::None;
             replication.epoch = assignment.epoch;
@@ -229,6 +233,7 @@ impl Reconciler {
             replication.is_whole = false;
             replication.restored = Some(unconfirmed(state, None));
         }
+        // Another node may have a better copy, which `restoring.rs` finds out before the promotion begins.
         if replication.restored.is_some() {
             replication.replicas.clear();
             replication.role = Role::Promoting;
@@ -240,12 +245,13 @@ impl Reconciler {
         if is_new {
             replication.epoch = assignment.epoch;
             replication.is_whole = true;
-            // After a hand-over, hint holders need not be asked, unless the last primary never wrote an entry. Its copy
-            // came from disk then, and it has not passed on what they keep.
+            // After a hand-over, hint holders need not be asked, unless the last primary never wrote an entry. In that
+            // case it had only a copy from disk and handed over without serving, so it never collected their entries.
             let has_all = assignment.was_handed_over && replication.made_in + 1 == assignment.epoch;
             let hint_holders = if has_all { VecSet::new() } else { map.keepers.keys().copied().collect() };
             self.begin_promotion(replication, number, assignment, hint_holders, now_ns);
         }
+        // Serve again as before if a hand-over has been called off.
         if assignment.hand_over.is_none() {
             replication.is_closing = false;
             if replication.role == Role::Demoting {

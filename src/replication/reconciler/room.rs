@@ -150,7 +150,7 @@ impl Reconciler {
         (!changes.is_empty()).then_some(Change::Several(changes))
     }
 
-    /// Keeps what a silent replica has not acknowledged from counting against `maxmemory`: evicting keys frees none of it.
+    /// Excludes unacknowledged records and hints from `maxmemory`, because evicting keys would free none of them.
     pub(super) fn set_backlog_aside(&self, state: &State) {
         let unacked = |lane: &ReplicationStream| lane.unacked_bytes() as u64;
         let stream_bytes: u64 =
@@ -197,7 +197,7 @@ impl Reconciler {
         shed
     }
 
-    /// The partitions led here whose last copy is about to go, except those for which that was so at the last call.
+    /// The partitions led here whose copies are all on nodes that stop or drain, and that the last call did not find so.
     fn new_last_copies(&mut self, map: &Metadata) -> VecSet<u8> {
         let before = std::mem::take(&mut self.room.retried_as_last);
         if map.is_draining(self.me) {
@@ -214,7 +214,7 @@ impl Reconciler {
         self.room.oversized.clear();
     }
 
-    /// The copies that do not fit, and those that wait for their turn to go to a node that is full.
+    /// The copies that do not fit, and all other unfinished copies to the same nodes if those have no room at all.
     fn all_oversized(&self, map: &Metadata) -> Vec<(u8, NodeId, u64)> {
         let mut all = self.room.oversized.clone();
         for (_, node, _) in &self.room.oversized {
@@ -274,8 +274,8 @@ impl Reconciler {
         }
     }
 
-    /// Withdraws this node from the shortages for which it now has a quarter more room than was too little. Each
-    /// withdrawal reserves room for its copy.
+    /// Withdraws this node from each shortage for which its room now exceeds the amount that was insufficient by a
+    /// quarter. Each withdrawal reserves room for its copy.
     fn withdraw_as_replica(&self, state: &State, shortages: &mut VecMap<u8, Shortage>) {
         let mut reserved = state.config.size(id::MAXMEMORY) as u64 / LEAST_ROOM_DIVISOR;
         let mut count = self.holding.involved;

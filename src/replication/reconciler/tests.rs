@@ -255,7 +255,7 @@ fn a_replica_that_sends_other_things_gets_more_time() {
         let broken_after_s = (1..100).find(|second| {
             fixture.now_ns += 1000 * MS;
             if *second <= is_heard_until_s {
-                streams[0].note_heard();
+                streams[0].note_traffic();
             }
             fixture.look();
             streams[0].is_broken()

@@ -33,7 +33,7 @@ use crate::store::db::Db;
 use crate::store::table::Keyed;
 use comparing::Comparison;
 use messages::Ask;
-use sending::Sending;
+use sending::{Base, Sending};
 use std::sync::Arc;
 
 /// If more keys than this are flushed or swapped during a catch-up, it starts over. Naming them would hold the lock for too long.
@@ -46,13 +46,15 @@ pub(crate) struct CatchUp {
     /// The version of the map under which it was started.
     version: u64,
     stage: Stage,
-    /// The memory of the names. A full cache must not evict keys for it, as each would add a name.
+    /// The memory of the key names that are yet to be sent. It does not count against `maxmemory`, because each key that
+    /// was evicted for it would add another name.
     memory: Aside,
 }
 
 enum Stage {
+    /// The replica has yet to say where its copy ends.
     Asking,
-    /// The copy, which ends with this entry, waits for its turn to be compared.
+    /// The replica's copy, which ends with this entry, waits for its turn to be compared.
     Waiting(EntryId),
     Comparing(EntryId, Box<Comparison>),
     Sending(Box<Sending>),
@@ -85,7 +87,10 @@ impl CatchUp {
 
     /// Why this is a full sync, if it is one.
     pub(crate) fn cause(&self) -> Option<Cause> {
-        self.sending()?.base.err()
+        match self.sending()?.base {
+            Base::Copy(_) => None,
+            Base::Empty(cause) => Some(cause),
+        }
     }
 
     /// Whether the copies are being compared, or wait for that.
@@ -111,7 +116,8 @@ impl CatchUp {
         self.stage = Stage::Sending(Box::new(Sending::everything(cause)));
     }
 
-    /// Turns into a full sync if it holds the names of most keys of a large partition. Call this regularly.
+    /// Accounts for the memory of the key names, and switches to a full sync, which needs none, if they are most of a
+    /// large partition's keys. Call this regularly.
     pub(crate) fn bound_memory(&mut self, dbs: &Dbs) {
         let named = match &self.stage {
             Stage::Asking | Stage::Waiting(_) => 0,
@@ -124,7 +130,8 @@ impl CatchUp {
         }
     }
 
-    /// Goes on to sending if a comparison has ended.
+    /// Goes on to sending if a comparison has ended. One that has missed a difference is repeated, and one that costs
+    /// too much is replaced by a full sync.
     fn conclude(&mut self) {
         let Stage::Comparing(last, comparison) = &mut self.stage else { return };
         if comparison.is_done() && !comparison.adds_up() {
@@ -139,7 +146,8 @@ impl CatchUp {
 }
 
 impl Replication {
-    /// Attaches a replica that has to catch up, as the map of `version` says. For `begun`, see [`Replication::attach`].
+    /// Attaches a replica that has to catch up. `version` is that of the current map. For `begun`, see
+    /// [`Replication::attach`].
     pub fn attach_to_catch_up(
         &mut self,
         partition: u8,
@@ -249,13 +257,14 @@ impl Partition {
         };
         let head =
             Head { partition: number, epoch, sequence, stream: replica.stream.number, origin: *version };
-        if !std::mem::replace(&mut sending.has_begun, true) {
+        if !sending.has_begun {
+            sending.has_begun = true;
             match sending.base {
-                Ok(base) => replica.append(
+                Base::Copy(base) => replica.append(
                     &Record::Resume(Head { sequence: base.sequence, ..head }),
                     &base.epoch.to_le_bytes(),
                 ),
-                Err(_) => replica.append(&Record::Begin(head), &[]),
+                Base::Empty(_) => replica.append(&Record::Begin(head), &[]),
             }
             replica.first = replica.last;
             return Some((replica.last, 0));
@@ -276,7 +285,8 @@ impl Partition {
         Some((replica.last, part.len()))
     }
 
-    /// Writes what a copy has besides its keys. That is mostly short-lived, so it is sent whole.
+    /// Writes what a copy has besides its keys: its ledger, completion records and notices. These are mostly short-lived,
+    /// so they are sent whole and not compared.
     fn write_all_but_keys(&self, out: &mut Vec<u8>) {
         out.append(&mut self.ledger_effects());
         if let Some(own) = &self.replication {
@@ -288,7 +298,8 @@ impl Partition {
         }
     }
 
-    /// [`Replication::remember`] in database `db` for all keys that are in `source` now, which is about to be flushed or swapped.
+    /// Records that database `db` changes in all keys that database `source` has now, like [`Replication::remember`].
+    /// Call it before a flush or a swap.
     pub(crate) fn remember_all(&mut self, db: usize, source: usize) {
         let keys = &self.dbs[source];
         let Some(own) = self.replication.as_deref_mut().filter(|own| own.unreplicated & bit(db) == 0) else {

@@ -30,11 +30,12 @@ pub const FOREIGN_BYTES: usize = 256 << 10;
 const LATE_NS: u64 = 60_000_000_000;
 /// Added to the age of a request, which is rounded, in ns.
 const MARGIN_NS: u64 = 10_000_000;
-/// In a catch-up, a record with this number has [`Completions::complete_since`] as its answer. Those before it have a number from
-/// [`Completions::dropped`] and one more byte. They come first, as 0.3.0 takes them for an unknown version.
+/// The request number of the pseudo-records by which a catch-up says which records may be missing. An answer of 8 bytes
+/// is [`Completions::complete_since`]. One of 9 bytes is a number from [`Completions::dropped`] and a padding byte.
+/// The latter are sent first, because 0.3.0 reads each of them as an unknown `complete_since`.
 const COMPLETE_SINCE_RECORD: u64 = 0;
 
-/// One of the times that a request is sent.
+/// One attempt to send a request: the first, or a retry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
     /// The request's number; 0 if no record is kept of it.
@@ -66,9 +67,16 @@ pub enum Found {
     Unknown,
 }
 
-/// A range of request numbers, which hardly ever has those of two processes.
-fn block(request: u64) -> u64 {
+/// The range of request numbers that `request` lies in. It approximates the sending process, as two processes hardly
+/// ever use the same range.
+fn range_of(request: u64) -> u64 {
     request >> 32
+}
+
+/// Whether the request with this number is of a command that may block.
+#[inline]
+fn may_block(request: u64) -> bool {
+    request & 1 == 1
 }
 
 /// Records, encoded as effects in one buffer. That is cheap to append to, which matters because each change writes a
@@ -132,16 +140,17 @@ pub struct Completions {
     /// Two generations of foreign records: from before `rotated_ns`, and since then. A rotation drops the older one.
     foreign: [Records; 2],
     rotated_ns: u64,
-    /// Foreign records from before this time may have been dropped. Indexed by the request's lowest bit: blocking
+    /// Foreign records from before this time may have been dropped. Indexed by [`may_block`]: blocking
     /// requests can be much older, so they have a time of their own.
     foreign_since_ns: [u64; 2],
-    /// For each [`block`], the greatest number whose record was dropped as foreign, and when. A process is also foreign while it is too
-    /// new for this node's map, and its retry may come when it no longer is.
+    /// For each [range](range_of) of requests, the greatest number whose record was dropped as foreign, and when. A new
+    /// process counts as foreign until this node's map names it. If it retries after that, a missing record must not be
+    /// taken as proof that the request did not run.
     dropped: BTreeMap<u64, (u64, u64)>,
     /// The latest attempt of each request that was sent again, and when it came.
     repeated: HashMap<u64, (u8, u64)>,
-    /// The senders' reports when `repeated` was last pruned. They expose late attempts of the requests that were
-    /// removed.
+    /// The senders' reports when `repeated` was last pruned. A late attempt of a request that was removed from it is
+    /// recognized by these.
     settled: Option<Senders>,
 }
 
@@ -155,13 +164,13 @@ impl Completions {
                     && let Ok(number) = number.try_into() =>
             {
                 let number = u64::from_le_bytes(number);
-                self.dropped.insert(block(number), (number, self.rotated_ns));
+                self.dropped.insert(range_of(number), (number, self.rotated_ns));
             }
             Some(version) if request == COMPLETE_SINCE_RECORD => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
             }
             // Logs of 0.1.0 record an empty answer for a request that has created a consumer and is still blocked.
-            Some([]) if request & 1 == 1 => {}
+            Some([]) if may_block(request) => {}
             _ => self.records.push(request, answer),
         }
     }
@@ -240,6 +249,7 @@ impl Completions {
             status == Status::Awaited
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
+        // Rotate the generations of foreign records. One whose sender has become known meanwhile is kept as usual.
         if now_ns.saturating_sub(self.rotated_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
             self.dropped.retain(|_, (number, at_ns)| {
                 now_ns.saturating_sub(*at_ns) < LATE_NS || senders.status(*number) != Status::Foreign
@@ -248,8 +258,8 @@ impl Completions {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
                     Status::Foreign => {
-                        foreign_since_ns[(request & 1) as usize] = self.rotated_ns;
-                        let latest = self.dropped.entry(block(request)).or_default();
+                        foreign_since_ns[usize::from(may_block(request))] = self.rotated_ns;
+                        let latest = self.dropped.entry(range_of(request)).or_default();
                         *latest = (request.max(latest.0), now_ns);
                     }
                     Status::Done => {}
@@ -289,15 +299,16 @@ impl Completions {
             [&mut self.records, newer, older].into_iter().find_map(|records| records.find(attempt.request));
         // Clocks may differ in speed by a tenth, as for leases.
         let sent_ns = now_ns.saturating_sub(began.age_ns + began.age_ns / 8 + MARGIN_NS);
+        // A missing record proves that the request did not run only if this copy would still have its record.
         let is_complete = match began.version {
             Some(version) => {
                 self.complete_since.is_some_and(|since| since <= version)
                     && self
                         .dropped
-                        .get(&block(attempt.request))
+                        .get(&range_of(attempt.request))
                         .is_none_or(|(greatest, _)| attempt.request > *greatest)
             }
-            None => sent_ns >= self.foreign_since_ns[(attempt.request & 1) as usize],
+            None => sent_ns >= self.foreign_since_ns[usize::from(may_block(attempt.request))],
         };
         found.unwrap_or(if is_complete { Found::Nothing } else { Found::Unknown })
     }

@@ -172,7 +172,7 @@ fn write_put_by(out: &mut Vec<u8>, db: usize, entry: &Entry, write_value: impl F
     }
 }
 
-/// Writes the length and the bytes of `object`. It is encoded in place, as each copy of a large one holds up its worker.
+/// Writes the length and the bytes of `object`. It is encoded in place, as copying a large one would hold up the worker.
 fn write_object(out: &mut Vec<u8>, object: &Object) {
     let start = out.len();
     // Reserve space for the length. The weight usually encodes to as many bytes, so the value need not be shifted.
@@ -291,7 +291,7 @@ fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
     let len = encoded_len(value);
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);
-    postcard::to_io(value, out).expect("memory takes all bytes");
+    postcard::to_io(value, out).expect("writing to a vector cannot fail");
 }
 
 /// Writes the effect that tells a replica of `notices`.
@@ -304,7 +304,7 @@ pub(super) fn write_notices(out: &mut Vec<u8>, notices: &impl Serialize) {
 pub(crate) fn write_partners(out: &mut Vec<u8>, partners: &[u8]) {
     out.push(kind::PARTNERS);
     number(out, partners.len() as u64);
-    // Not as bytes, so that the layout outlasts a greater number of partitions.
+    // Written as numbers, not bytes, so that the layout can stay if there are ever more than 256 partitions.
     partners.iter().for_each(|partner| number(out, (*partner).into()));
 }
 
@@ -383,7 +383,7 @@ pub(crate) fn write_upstream(out: &mut Vec<u8>, db: usize, record: UpstreamRecor
     bytes(out, record.name);
 }
 
-/// Two [`number`]s. They are long, so they are appended at once.
+/// Writes a transaction's id as two [`number`]s. They are long, so appending them at once is faster than byte by byte.
 fn transaction(out: &mut Vec<u8>, id: TransactionId) {
     out.extend_from_slice(postcard::to_slice(&id, &mut [0; 20]).expect("a number takes at most ten bytes"));
 }

@@ -3,7 +3,7 @@
 //!
 //! A reply waits until all in-sync replicas have what it depends on. Before a silent replica may be left out, its
 //! lease must have ended, which takes half a second. Meanwhile its primary sends the same entries to the members
-//! that the metadata name as *hint holders*. Once enough of them have an entry, replies no longer wait for the replica.
+//! that the metadata names as *hint holders*. Once enough of them have an entry, replies no longer wait for the replica.
 //! If the primary fails before the replica has caught up, the replica takes over, and asks the hint holders for what it
 //! lacks before it serves (`replication/reconciler/promoting.rs`). `cluster/hint_holders.rs` defines how many are enough.
 //!
@@ -41,8 +41,9 @@ struct Inner {
     min_epochs: VecMap<u8, u64>,
 }
 
-/// A time in which a replica did not answer: the node that sends the stream, the number of the stream there, and the
-/// number of the period. Messages may overtake one another, so the end of one period must not affect the next.
+/// Identifies a *period*, a time in which a replica did not answer: the node that sends the stream, the number of
+/// the stream there, and the number of the period. Messages may overtake one another, so the end of one period must not
+/// affect the next.
 type PeriodId = (NodeId, u64, u64);
 
 /// The entries of one period.

@@ -4,7 +4,8 @@
 //! since, whoever was the primary. Ceph repairs its placement groups this way. A copy whose history is too short is compared
 //! instead (`catch_up/comparing.rs`), so forgetting costs only time.
 //!
-//! Invariant: a key that has changed after entry `since` is named with the number of the entry that has changed it, or a later one.
+//! Invariant: the history has the name of every key that has changed after entry `since`. The entry number that is stored
+//! with it is that of the change, or a later one.
 
 use super::Replication;
 use super::recent::EntryId;
@@ -33,6 +34,7 @@ pub struct Span {
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct History {
+    /// The entries that the copy has gone through in its latest epoch.
     current: Span,
     /// The most bytes that the names may take.
     limit: usize,
@@ -41,10 +43,13 @@ pub(crate) struct History {
     older: Names,
     /// Whether a copy is behind. It is then worth the time to remove repeated names before any are dropped.
     is_needed: bool,
+    /// All changes after the entry with this number are named. Earlier ones may have been forgotten.
     since: u64,
+    /// The entries of earlier epochs, the oldest first.
     earlier: Vec<Span>,
 }
 
+/// The names of changed keys in one buffer, each after a head of [`HEAD_BYTES`].
 #[derive(Default)]
 struct Names {
     bytes: Vec<u8>,
@@ -82,7 +87,7 @@ impl History {
         History { limit, ..History::default() }
     }
 
-    /// The last entry whose changes are all named.
+    /// The last entry that the copy has written or applied in full.
     pub(crate) fn last(&self) -> EntryId {
         EntryId { epoch: self.current.epoch, sequence: self.current.last }
     }
@@ -103,6 +108,7 @@ impl History {
         }
     }
 
+    /// [`History::advance`] for an entry of a new epoch. After a gap in the numbers, the history starts anew.
     #[cold]
     fn enter_epoch(&mut self, id: EntryId) {
         if id.sequence != self.current.last + 1 {
@@ -120,6 +126,7 @@ impl History {
     fn note(&mut self, db: usize, key: &[u8]) {
         let sequence = self.current.last + 1;
         let len = HEAD_BYTES + key.len();
+        // If the name does not fit, the history cannot answer for anything before this entry.
         if len > self.limit / 2 || (db | key.len()) > usize::from(u16::MAX) {
             self.since = sequence;
             return;
@@ -135,6 +142,7 @@ impl History {
         self.since = self.current.last + 1;
     }
 
+    /// Makes room for `len` more bytes in the newer generation, which may take half of the limit.
     #[cold]
     fn make_room(&mut self, len: usize) {
         let most = self.limit / 2;
@@ -153,7 +161,7 @@ impl History {
             all().map(|(sequence, db, key)| ((db, key), sequence)).collect();
         let bytes: usize = latest.keys().map(|(_, key)| HEAD_BYTES + key.len()).sum();
         if bytes > most {
-            // Another try would fail too, and clients wait for it.
+            // Stop trying: the next attempt would fail too, and clients wait while it holds the partition's lock.
             self.is_needed = false;
             return false;
         }
@@ -191,7 +199,7 @@ impl History {
         self.older.bytes.capacity() + self.newer.bytes.capacity()
     }
 
-    /// The entries from which on all changes are known.
+    /// The entries from which this copy can name all later changes. Any of them can serve as the base of a catch-up.
     pub(super) fn spans(&self) -> Vec<Span> {
         let all = self.earlier.iter().chain([&self.current]);
         let known = all.map(|span| Span { first: span.first.max(self.since), ..*span });

@@ -34,7 +34,7 @@ pub struct ReplicaLink {
     pub(super) awaited: u64,
     /// The progress of the catch-up, while there is one.
     pub(crate) catch_up: Option<CatchUp>,
-    /// The position at which the catch-up began; the greatest number until it does.
+    /// The position of the catch-up's first record; `u64::MAX` until that is sent.
     pub(crate) first: u64,
     /// The most free bytes that the node has reported since the catch-up began.
     pub(crate) most_room: u64,

@@ -28,7 +28,7 @@ impl Partition {
         let replication = self.replication.get_or_insert_with(|| Box::new(Replication::alone()));
         if replication.logged.is_none() {
             if !replication.is_copied() {
-                // A script that was paused when the log was last turned off has left these.
+                // Discard what a script may have left behind if it was paused when the log was last turned off.
                 replication.take_changed();
                 replication.effects.clear();
                 if replication.epoch != 0 {

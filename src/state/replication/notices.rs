@@ -33,9 +33,9 @@ pub(super) struct Notices {
     arrivals: Arrivals,
     /// The recorded notices that may not have arrived, the oldest first.
     kept: VecDeque<Kept>,
-    /// At the primary: the last entry whose notice has arrived, if the replicas have yet to hear of that.
+    /// At the primary: the last entry whose notice has arrived, until the replicas have been told so.
     arrived: Option<EntryId>,
-    /// This node's id. Its local outbox goes by 0, which would mean nothing to a replica.
+    /// This node's id. Its local outbox has the node id 0, so effects for replicas use this id instead.
     me: NodeId,
 }
 
@@ -131,8 +131,8 @@ impl Replication {
         self.notices.as_mut()?.draft.as_mut().map(|draft| &mut draft.notice)
     }
 
-    /// Adds a `message` to the notice of the current command, if anybody may hear it.
-    /// An event may follow so many `commands` of its transaction.
+    /// Adds a `message` to the notice of the current command, if it may have subscribers. For a keyspace event,
+    /// `commands` is the number of its transaction's commands that came before it in this partition.
     pub(crate) fn add_message(&mut self, state: &State, mut message: Message, commands: u64) {
         let mut targets = Targets::default();
         if state.find_targets(&message, &mut targets) {

@@ -110,7 +110,7 @@ impl Quoting {
             let Some((nth, at)) = ahead.find_map(|(nth, chunk)| Some((nth, position(chunk, &value)?))) else {
                 continue;
             };
-            // All that comes before the value belongs to the rest.
+            // Everything before the value is copied unchanged.
             for next in &chunks[..nth] {
                 quoting.rest.extend_from_slice(std::mem::replace(&mut unread, *next));
             }

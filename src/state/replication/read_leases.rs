@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How often a script that could not run on a replica is tried there again.
+/// How often a script that could not run on a replica is tried there again, in ns.
 const SCRIPT_RETRY_NS: u64 = 10_000_000_000;
 
 /// A replica's request for leases on all partitions that it replicates from one primary.

@@ -70,8 +70,9 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
             bytes(&mut out, &partition.ledger_effects());
         }
     }
-    if let version @ 1.. = state.keyspace.regions_version() {
-        number(&mut out, version);
+    let regions_version = state.keyspace.regions_version();
+    if regions_version > 0 {
+        number(&mut out, regions_version);
     }
     out
 }

@@ -49,20 +49,21 @@ pub struct ReplicationStream {
     end: AtomicU64,
     /// The position up to which records are to be sent now. Later ones wait to be batched with an urgent record.
     due: AtomicU64,
-    /// The position up to which records count as acknowledged. It stops before the first open refusal.
+    /// The position up to which records count as acknowledged. It stops before the first open refusal, and is
+    /// `u64::MAX` once the stream has been [released](ReplicationStream::release).
     acked: AtomicU64,
     /// The position of the last record that ends a catch-up.
     sync_end: AtomicU64,
-    /// The acknowledged catch-ups that end up to this position are on the node's disk.
+    /// An acknowledged catch-up is on the node's disk if it ends at or before this position.
     stored: AtomicU64,
     /// The position up to which enough hint holders have all entries: see [`hints`](super::hints).
     kept: AtomicU64,
-    /// The position up to which hint holders cannot stand in for the node.
+    /// The position that the node itself must have acknowledged before hint holders may stand in for it.
     required: AtomicU64,
     /// Whether a link to the node has been opened.
     is_connected: AtomicBool,
-    /// Whether that link has brought much else since [`ReplicationStream::take_heard`] was last called.
-    is_heard: AtomicBool,
+    /// Whether that link has brought substantial traffic since [`ReplicationStream::take_traffic`] was last called.
+    has_traffic: AtomicBool,
     lost: AtomicBool,
     /// The tasks that wait for an acknowledgement, each with the position that it needs.
     waiters: Mutex<Vec<(u64, Waker)>>,
@@ -197,7 +198,7 @@ impl ReplicationStream {
             kept: AtomicU64::new(0),
             required: AtomicU64::new(0),
             is_connected: AtomicBool::new(false),
-            is_heard: AtomicBool::new(false),
+            has_traffic: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             waiters: Mutex::default(),
             sender: AtomicWaker::new(),
@@ -246,14 +247,14 @@ impl ReplicationStream {
         self.is_connected.load(Ordering::Acquire)
     }
 
-    /// Records that the node sends much else, behind which its acknowledgements may wait.
-    pub(crate) fn note_heard(&self) {
-        self.is_heard.store(true, Ordering::Relaxed);
+    /// Records that the node sends substantial traffic, behind which its acknowledgements may be queued.
+    pub(crate) fn note_traffic(&self) {
+        self.has_traffic.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has been [heard](ReplicationStream::note_heard) since the last call.
-    pub(crate) fn take_heard(&self) -> bool {
-        self.is_heard.swap(false, Ordering::Relaxed)
+    /// Whether [traffic](ReplicationStream::note_traffic) has been noted since the last call.
+    pub(crate) fn take_traffic(&self) -> bool {
+        self.has_traffic.swap(false, Ordering::Relaxed)
     }
 
     /// Records the node's free bytes: see [`Common::room`].
@@ -466,6 +467,7 @@ impl ReplicationStream {
             Some(refusal) if !is_released => refusal.after,
             _ => queue.answered,
         };
+        debug_assert!(self.acked() <= position, "a refused record counts as acknowledged");
         self.acked.fetch_max(position, Ordering::AcqRel);
         while queue.frames.pop_front_if(|frame| frame.end <= position).is_some() {}
         drop(queue);
@@ -477,7 +479,7 @@ impl ReplicationStream {
         self.sync_end.load(Ordering::Acquire) > position
     }
 
-    /// Records that the acknowledged catch-ups which end up to `position` are on the node's disk, if it has a log.
+    /// Records that each acknowledged catch-up that ends at or before `position` is on the node's disk, if it has a log.
     pub(crate) fn note_stored(&self, position: u64) {
         self.stored.store(position, Ordering::Release);
     }
@@ -521,7 +523,7 @@ impl ReplicationStream {
         self.required.fetch_max(position, Ordering::AcqRel);
     }
 
-    /// Lets hint holders stand in for all records. That is a bug, which the simulation plants.
+    /// Lets hint holders stand in for all records. This is unsafe: the simulation calls it to check that it finds the bug.
     pub fn waive_required(&self) {
         self.required.store(0, Ordering::Release);
         self.wake(|at| self.is_safe(at));

@@ -140,6 +140,7 @@ impl Partition {
             && replication.tail.is_none()
         {
             if !replication.is_copied() {
+                // Discard changes that were recorded while nothing consumed them.
                 replication.take_changed();
                 replication.effects.clear();
             }

@@ -16,12 +16,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// The most ranges of either kind in one query.
 const RANGES_PER_QUERY: usize = 512;
-/// An answer ends with the key that brings its names to this many bytes.
+/// An answer takes no further key once its key names have reached this many bytes.
 const ANSWER_BYTES: usize = 32 << 10;
 /// About how many bytes it takes to split one range.
 const SPLIT_BYTES: usize = 11;
-/// A comparison may always take this many bytes, and one part in this many of a full sync.
+/// The traffic that any comparison may cause before it can count as [futile](Comparison::is_futile).
 const FREE_BYTES: usize = 512;
+/// In addition, it may cause the traffic of a full sync divided by this number.
 const FREE_DIVISOR: usize = 16;
 
 /// A comparison, at the primary.
@@ -37,8 +38,10 @@ pub(super) struct Comparison {
     pub(super) differing: BTreeSet<DbKey>,
     /// The number of keys that are known to be equal.
     equal: usize,
-    /// How much of the replica's total is accounted for.
+    /// The wrapping sum of the replica's checksums for the equal ranges and the differing keys found so far. It ends up
+    /// equal to the replica's total unless a difference was overlooked.
     explained: u64,
+    /// About how much traffic the splits have caused.
     spent_bytes: usize,
 }
 
@@ -68,7 +71,9 @@ impl Comparison {
 
     /// Starts at the root, if both surveys are done.
     fn compare_totals(&mut self, dbs: &Dbs) {
-        if let Some(total) = self.total.filter(|_| self.survey.is_done()) {
+        if let Some(total) = self.total
+            && self.survey.is_done()
+        {
             self.compare(Range::ALL, total, dbs);
         }
     }
@@ -93,10 +98,10 @@ impl Comparison {
         if self.total.is_none() {
             return Some(Ask::Total { seed: self.survey.seed, skipped: self.survey.skipped });
         }
-        let own_name = |range: &Range| self.survey.items(*range).next().map(|item| shorten(item.name));
+        let own_hash = |range: &Range| self.survey.items(*range).next().map(|item| shorten(item.name_hash));
         self.survey.is_done().then(|| Ask::Ranges {
             splits: distances(self.splits.iter().map(|(range, _)| *range)).collect(),
-            singles: distances(self.singles.iter().copied()).zip(self.singles.iter().map(own_name)).collect(),
+            singles: distances(self.singles.iter().copied()).zip(self.singles.iter().map(own_hash)).collect(),
         })
     }
 
@@ -111,13 +116,19 @@ impl Comparison {
                 self.explained = self.explained.wrapping_add(sum);
                 for key in singles {
                     let Some(range) = self.singles.pop_front() else { return };
-                    let assumed = self.survey.items(range).next().filter(|_| key.is_none());
-                    self.explained = self.explained.wrapping_sub(assumed.map_or(0, |item| item.name));
+                    // The replica did not name its key if the short hash matched ours, and added the full hash to `sum`
+                    // instead. Subtracting ours cancels that only if it really is the same key.
+                    if key.is_none()
+                        && let Some(item) = self.survey.items(range).next()
+                    {
+                        self.explained = self.explained.wrapping_sub(item.name_hash);
+                    }
                     self.differing.extend(key);
                 }
                 for (counts, sums) in splits {
                     let Some((range, sum)) = self.splits.pop_front() else { return };
                     let [a, b, c] = sums.map(lengthen);
+                    // The sum of the last quarter is not sent, as it follows from that of the whole range.
                     let sums = [a, b, c, sum.wrapping_sub(a + b + c)];
                     for (nth, quarter) in range.quarters().into_iter().flatten().enumerate() {
                         self.compare(
@@ -133,6 +144,7 @@ impl Comparison {
         }
     }
 
+    /// Compares the replica's summary of `range` with ours. A range that differs is split, or its keys are noted.
     fn compare(&mut self, range: Range, theirs: Summary, dbs: &Dbs) {
         let ours = self.survey.summary(range);
         if shorten(ours.sum) == shorten(theirs.sum) && ours.count.min(2) == theirs.count.min(2) {
@@ -140,7 +152,8 @@ impl Comparison {
             self.equal += ours.count;
             return;
         }
-        // If the replica has nothing here, splitting only bounds the number of keys that are named under one lock.
+        // If the replica has nothing here, all our keys differ. A large range is still split, to limit how many keys
+        // are looked up while the partition is locked.
         let most = if theirs.count == 0 { 16 } else { 1 };
         if ours.count > most || theirs.count > 1 {
             return self.splits.push_back((range, theirs.sum));
@@ -152,11 +165,12 @@ impl Comparison {
     }
 }
 
-/// The first of these ascending `ranges`, as [`Ask::Ranges`] has them.
+/// Encodes as many of these ascending `ranges` as fit into one query, each as its distance from the one before.
 fn distances(ranges: impl Iterator<Item = Range>) -> impl Iterator<Item = u64> {
     ranges.take(RANGES_PER_QUERY).scan(0, |last, range| Some(range.0 - std::mem::replace(last, range.0)))
 }
 
+/// Decodes what [`distances`] has encoded.
 fn ranges(distances: impl Iterator<Item = u64>) -> impl Iterator<Item = Range> {
     distances.scan(0_u64, |last, distance| {
         *last = last.checked_add(distance)?;
@@ -181,9 +195,14 @@ pub(super) fn describe(
     let mut sum = 0_u64;
     for (range, (_, known)) in ranges(singles.iter().map(|(distance, _)| *distance)).zip(singles) {
         let item = survey.items(range).next()?;
-        let is_known = Some(shorten(item.name)) == *known;
-        sum = sum.wrapping_add(survey.summary(range).sum).wrapping_add(if is_known { item.name } else { 0 });
-        // Remains may have ended since the survey. Any name will do for those, as a needless one only has its key sent.
+        let is_known = Some(shorten(item.name_hash)) == *known;
+        sum = sum.wrapping_add(survey.summary(range).sum).wrapping_add(if is_known {
+            item.name_hash
+        } else {
+            0
+        });
+        // The item may be gone if it was remains that have expired since the survey. An empty name is sent then, which
+        // at worst makes the primary send a key needlessly.
         let key = (!is_known).then(|| survey.key(dbs, item).unwrap_or_default());
         bytes += key.as_ref().map_or(0, |(_, key)| key.len());
         keys.push(key);

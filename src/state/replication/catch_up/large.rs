@@ -23,6 +23,7 @@ pub(super) fn is_large(entry: &Entry, size: usize) -> bool {
 /// The keys that are sent last.
 #[derive(Default)]
 pub(super) struct LargeValues {
+    /// The transfer of each key's value; `None` if nothing of it is staged.
     keys: BTreeMap<DbKey, Option<Transfer>>,
     /// The key that this round has reached, and whether its pass is complete.
     current: Option<(DbKey, bool)>,

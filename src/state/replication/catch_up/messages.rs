@@ -27,8 +27,10 @@ pub(super) enum Ask {
     Total { seed: u64, skipped: u64 },
     /// Asks for [`Answer::Ranges`]. Each range is given as its distance from the one before, which mostly takes one byte.
     Ranges {
+        /// The ranges to split in four.
         splits: Vec<u64>,
-        /// Ranges with one key, each with the hash of the primary's key there. Mostly both are the same, and need not be named.
+        /// The ranges in which the replica has one key, each with the short hash of the primary's key there, if any.
+        /// Usually it is the same key, and the replica then need not send its name.
         singles: Vec<(u64, Option<Short>)>,
     },
 }
@@ -55,9 +57,10 @@ pub enum Answer {
     Ranges {
         /// For each range to split: the counts of its quarters in two bits each, and the sums of all but the last.
         splits: Vec<(u8, [Short; 3])>,
-        /// The keys of the first ranges that have a single one; `None` for a key that the primary has too.
+        /// The replica's key in each of the query's `singles`, as far as they fit; `None` if the primary has that key too.
         singles: Vec<Option<DbKey>>,
-        /// The sum of those keys' whole checksums, and of the whole hashes of the keys that are not named.
+        /// The sum of those keys' full checksums, plus the full hashes of the keys that are not named. The primary uses it
+        /// to detect a mistake caused by shortened sums or hashes.
         sum: u64,
     },
 }

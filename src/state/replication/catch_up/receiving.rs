@@ -14,9 +14,10 @@ use crate::state::log::item::Item;
 use crate::state::replication::{Head, Role};
 use serde::{Deserialize, Serialize};
 
-/// The slices of surveys that are done for one batch of queries.
+/// The most slices of survey work that are done for one batch of queries.
 const SLICES_PER_BATCH: usize = 64;
-/// The bytes of names in one answer at most, and in a batch before the rest is put off. Leases are renewed over the same link.
+/// The most bytes of key names in one answer. Once a batch has this many, its other queries get [`Answer::Later`].
+/// Leases are renewed over the same link, and larger messages would delay them.
 const MAX_NAME_BYTES: usize = 256 << 10;
 
 /// Identifies a catch-up within an epoch. A later one is greater.
@@ -42,7 +43,7 @@ pub(crate) struct Incoming {
 }
 
 enum Stage {
-    /// No part has come yet, or those that came have been undone.
+    /// No part has come yet, or those that came have been undone. A survey is made if the primary asks for checksums.
     Asked(Option<Box<Survey>>),
     Receiving,
     Done,
@@ -70,7 +71,8 @@ impl Incoming {
 }
 
 impl Partition {
-    /// Ends any earlier catch-up for this `attempt`. Returns false if a later one is known. `number` is the partition's own.
+    /// Makes `attempt` the current catch-up, and abandons any earlier one. Returns false if a later one is known.
+    /// `number` is the number of this partition.
     pub(crate) fn expect_catch_up(&mut self, number: u8, attempt: Attempt, lazyfree: &Lazyfree) -> bool {
         let Some(own) = self.replication.as_mut().filter(|own| own.stream <= attempt.stream) else {
             return false;
@@ -100,26 +102,29 @@ impl Partition {
 
     /// The answer to `query`; `None` if this has only done a slice of the survey.
     fn answer(&mut self, query: &Query, state: &State) -> Option<Answer> {
-        // The primary will hear that the copy has been given up, or that it has been replaced.
-        let is_meant = self
+        // An outdated query needs no real answer: the primary will learn from the map that this copy has been given up,
+        // or that another primary has taken over.
+        let is_replica = self
             .replication
             .as_ref()
             .is_some_and(|own| own.epoch == query.epoch && own.role == Role::Replica);
-        if !is_meant || !self.expect_catch_up(query.partition, query.attempt, &state.lazyfree) {
+        if !is_replica || !self.expect_catch_up(query.partition, query.attempt, &state.lazyfree) {
             return Some(Answer::Later);
         }
         let own = self.replication.as_deref_mut().expect("it has a role");
         let last = own.last_entry();
-        let (Some(Incoming { stage: Stage::Asked(survey), .. }), true) = (&mut own.incoming, own.is_whole)
-        else {
-            return Some(Answer::Full(if own.has_given_way { Cause::Memory } else { Cause::NoCopy }));
+        let survey = match &mut own.incoming {
+            Some(Incoming { stage: Stage::Asked(survey), .. }) if own.is_whole => survey,
+            _ if own.was_dropped_for_memory => return Some(Answer::Full(Cause::Memory)),
+            _ => return Some(Answer::Full(Cause::NoCopy)),
         };
         match &query.ask {
             Ask::History(spans) => {
-                // Snapshots omit stale values, also as the base of a log. Only a comparison finds those.
+                // A copy from disk lacks stale values, as snapshots omit them, including the one that begins a log. The
+                // history does not show that, so only a comparison finds them.
                 let lacks_stale = own.restored.is_some_and(|restored| restored.behind_since_ns.is_none())
                     && state.caches.all().iter().any(|cache| cache.stale_ms > 0);
-                let common = own.history.last_common(spans).filter(|_| !lacks_stale);
+                let common = if lacks_stale { None } else { own.history.last_common(spans) };
                 let keys = common.and_then(|common| own.history.changed_after(common));
                 let keys = keys.filter(|keys| name_bytes(keys) <= MAX_NAME_BYTES);
                 Some(Answer::History {

@@ -22,15 +22,25 @@ use std::collections::BTreeSet;
 /// The usual size of a part, in bytes.
 pub(crate) const PART_BYTES: usize = 8 << 10;
 
+/// What the replica starts from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Base {
+    /// Its own copy, which ends with this entry.
+    Copy(EntryId),
+    /// An empty copy: this is a full sync, for this reason.
+    Empty(Cause),
+}
+
 /// What is left to send.
 pub(super) struct Sending {
-    /// The last entry of the replica's copy, or why it begins empty.
-    pub(super) base: Result<EntryId, Cause>,
+    pub(super) base: Base,
+    /// Whether the first record, which announces the catch-up, has been sent.
     pub(super) has_begun: bool,
     /// The position of a full sync in its first round.
     scan: Option<Scan>,
-    /// The keys of this round, and those of the next.
+    /// The keys that this round has yet to send.
     queue: BTreeSet<DbKey>,
+    /// The keys that have changed since they were sent. The next round sends them.
     changed: BTreeSet<DbKey>,
     pub(super) large: LargeValues,
     /// The number of rounds that have ended.
@@ -48,15 +58,15 @@ struct Scan {
 impl Sending {
     /// Sends these `keys` to a replica whose copy ends with the entry `base`.
     pub(super) fn keys(base: EntryId, keys: BTreeSet<DbKey>) -> Sending {
-        Sending::new(Ok(base), None, keys)
+        Sending::new(Base::Copy(base), None, keys)
     }
 
     /// Sends all keys to a replica that begins empty.
     pub(super) fn everything(cause: Cause) -> Sending {
-        Sending::new(Err(cause), Some(Scan::default()), BTreeSet::new())
+        Sending::new(Base::Empty(cause), Some(Scan::default()), BTreeSet::new())
     }
 
-    fn new(base: Result<EntryId, Cause>, scan: Option<Scan>, queue: BTreeSet<DbKey>) -> Sending {
+    fn new(base: Base, scan: Option<Scan>, queue: BTreeSet<DbKey>) -> Sending {
         Sending {
             base,
             has_begun: false,
@@ -70,6 +80,7 @@ impl Sending {
 
     /// Records that `key` has changed.
     pub(super) fn note(&mut self, db: usize, key: &[u8]) {
+        // A key that the scan has yet to reach needs no note. Tables are scanned in the order of bit-reversed hashes.
         let position = || Scan { db, is_at_remains: false, cursor: hash(key).reverse_bits().into() };
         if self.scan.is_some_and(|scan| scan <= position()) {
             return;
@@ -80,9 +91,11 @@ impl Sending {
         }
     }
 
+    /// An estimate of how many keys are left to send.
     pub(super) fn keys_left(&self, dbs: &Dbs) -> usize {
         let unscanned = self.scan.map_or(0, |scan| {
             let len = dbs.get(scan.db).map_or(0, Db::len);
+            // Hashes are uniform, so the 32-bit cursor tells which fraction of the table has been scanned.
             let passed = if scan.is_at_remains { len } else { ((len as u64 * scan.cursor) >> 32) as usize };
             dbs.used().skip(scan.db).map(Db::len).sum::<usize>() - passed
         });
@@ -94,8 +107,10 @@ impl Sending {
         self.queue.len() + self.changed.len() + self.large.len()
     }
 
-    /// Writes the next `part`, without the `skipped` databases; returns whether it is the last. `size` is that of the first round.
+    /// Writes the next `part`, without the `skipped` databases; returns whether it is the last. `size` is the size of a
+    /// part in the first two rounds.
     pub(super) fn next_part(&mut self, dbs: &mut Dbs, skipped: u64, size: usize, part: &mut Vec<u8>) -> bool {
+        // Whether the current round began in this call. If it also ends here, no key has changed during it.
         let mut is_round_in_part = false;
         loop {
             let size = size.saturating_mul(2_usize.saturating_pow(self.rounds.saturating_sub(1)));
@@ -110,6 +125,7 @@ impl Sending {
                 for (db, key) in self.large.finish(dbs, part) {
                     self.write_key(part, db, &dbs[db], &key);
                 }
+                debug_assert!(self.scan.is_none() && self.named() == 0, "a key is left after the last part");
                 return true;
             }
             self.queue = std::mem::take(&mut self.changed);
@@ -122,8 +138,8 @@ impl Sending {
     fn send_more(&mut self, dbs: &Dbs, skipped: u64, size: usize, part: &mut Vec<u8>) -> bool {
         let replicated = |db| dbs.get(db).filter(|_| skipped & bit(db) == 0);
         if let Some(scan) = self.scan {
-            self.scan = Some(self.continue_scan(replicated(scan.db), scan, size, part))
-                .filter(|scan| scan.db < dbs.used().count());
+            let next = self.continue_scan(replicated(scan.db), scan, size, part);
+            self.scan = (next.db < dbs.used().count()).then_some(next);
             return true;
         }
         let Some((db, key)) = self.queue.pop_first() else { return false };
@@ -167,7 +183,7 @@ impl Sending {
             Some(entry) => effect::write_put(out, db, entry),
             None => effect::write_remove(out, db, key),
         }
-        // A replica drops a key's remains by itself only when it first hears of the key.
+        // The replica drops a key's remains by itself only the first time that a catch-up sends that key.
         if self.rounds > 0 && entry.is_none_or(Entry::is_no_key) {
             effect::write_drop_remains(out, db, key);
         }
@@ -176,10 +192,10 @@ impl Sending {
         }
     }
 
-    /// Stale values are left out if they are large enough to delay other records.
+    /// Writes the `remains` of a key. A stale value is left out if it is large enough to delay other records.
     fn write_remains(&self, out: &mut Vec<u8>, db: usize, remains: &Entry) {
-        // The previous release would give their tags to the key itself.
-        let is_misread = self.base.err() == Some(Cause::OldRelease) && remains.is_attached();
+        // Remains with tags are left out for 0.3.0, which would attach the tags to the key itself.
+        let is_misread = self.base == Base::Empty(Cause::OldRelease) && remains.is_attached();
         if !is_worth_staging(remains.weight()) && !is_misread {
             effect::write_remains(out, db, remains);
         }

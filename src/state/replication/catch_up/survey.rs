@@ -1,7 +1,7 @@
 //! The checksums of all keys of a copy, ordered by a hash of their names, so that any range of hashes can be summed up at once.
 //!
-//! Tables are ordered by a hash too, but its seed may differ between nodes. A survey is made in slices, between which the partition
-//! is unlocked. It takes 24 bytes for each key.
+//! The order of the tables cannot be used for this, because their hash seed may differ between nodes. A survey is made in
+//! slices, between which the partition is unlocked. It takes 24 bytes for each key.
 
 use crate::memory::Aside;
 use crate::state::caches::bit;
@@ -15,11 +15,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A slice ends after about the time that hashing this many bytes takes.
 const SLICE_COST: usize = 512 << 10;
-/// What visiting a key, sorting it, and a further step in a large value cost on that scale.
+/// The cost of visiting a key, in the unit of [`SLICE_COST`].
 const KEY_COST: usize = 512;
+/// The cost of sorting one key into its bucket.
 const SORT_COST: usize = 64;
+/// The fixed cost of a further step in the checksum of a large value.
 const STEP_COST: usize = 16 << 10;
-/// Keys are spread over buckets by so many leading bits of their hashes, and a slice sorts only some buckets.
+/// How many leading bits of a key's hash choose its bucket. Buckets let the sorting be spread over several slices.
 const BUCKET_BITS: u32 = 8;
 
 /// The low 24 bits of a sum or a hash.
@@ -34,14 +36,15 @@ pub(super) fn lengthen([a, b, c]: Short) -> u64 {
     u32::from_le_bytes([a, b, c, 0]).into()
 }
 
-/// The hashes that begin with the bits which follow this number's highest one.
+/// All hashes with a common prefix. The number is a 1 bit followed by that prefix: 0b1 is all hashes, and 0b110 those that
+/// begin with the bits 10.
 #[derive(Clone, Copy)]
 pub(super) struct Range(pub(super) u64);
 
 impl Range {
     pub(super) const ALL: Range = Range(1);
 
-    /// Its four parts; `None` if it has the most bits already.
+    /// Its four parts; `None` if the prefix cannot get any longer.
     pub(super) fn quarters(self) -> Option<[Range; 4]> {
         let first = self.0.checked_mul(4)?;
         Some([0, 1, 2, 3].map(|nth| Range(first + nth)))
@@ -66,12 +69,13 @@ pub struct Summary {
 
 /// A key, or its remains.
 pub(super) struct Item {
-    /// The hash of the key and its table that both nodes agree on.
-    pub(super) name: u64,
-    /// Its checksum. Once its bucket is sorted: the sum of that and of all before it, in any bucket.
+    /// The hash of the key's name and its table. It uses the survey's seed, so both nodes agree on it.
+    pub(super) name_hash: u64,
+    /// The item's checksum. Sorting its bucket turns this into a running total over all buckets, up to and including
+    /// the item, so that the sum of a range is one subtraction.
     sum: u64,
-    /// The hash under which its table has it.
-    hash: u32,
+    /// The key's hash in this node's table, by which its entry is found again.
+    table_hash: u32,
     table: Table,
 }
 
@@ -94,6 +98,7 @@ impl Table {
     }
 }
 
+/// The checksums of one copy.
 pub(super) struct Survey {
     pub(super) seed: u64,
     /// The databases that are left out, one bit each.
@@ -109,7 +114,7 @@ pub(super) struct Survey {
     pub(super) total: Summary,
     /// About how many bytes a full sync would send.
     pub(super) bytes: usize,
-    /// A full cache must not evict keys for memory that is needed so briefly.
+    /// The memory of `buckets`. It is needed only briefly, so it does not count against `maxmemory`.
     memory: Aside,
 }
 
@@ -145,19 +150,24 @@ impl Survey {
         self.memory.set(self.buckets.iter().map(Vec::capacity).sum::<usize>() * size_of::<Item>());
     }
 
-    fn name(&self, table: Table, key: &[u8]) -> u64 {
+    fn name_hash(&self, table: Table, key: &[u8]) -> u64 {
         xxh3_64_with_seed(key, xxh3_64_with_seed(&table.0.to_le_bytes(), self.seed))
     }
 
-    /// Each of these three returns its cost.
+    /// Adds the keys of `table` from `cursor` on, for at most about one slice. Returns the cost.
     fn scan_from(&mut self, dbs: &Dbs, table: Table, cursor: u64) -> usize {
         let mut cost = 0;
-        let entries = table.of(dbs).filter(|_| self.skipped & bit(table.db()) == 0);
+        let is_skipped = self.skipped & bit(table.db()) != 0;
+        let entries = if is_skipped { None } else { table.of(dbs) };
         let cursor = entries.map_or(0, |entries| {
             entries.scan_until(cursor, |entry| {
-                let item =
-                    Item { name: self.name(table, entry.key()), sum: 0, hash: hash(entry.key()), table };
-                let mut checksum = Checksum::new(item.name);
+                let item = Item {
+                    name_hash: self.name_hash(table, entry.key()),
+                    sum: 0,
+                    table_hash: hash(entry.key()),
+                    table,
+                };
+                let mut checksum = Checksum::new(item.name_hash);
                 checksum.bytes = entry.key().len();
                 let sum = checksum.step(entry, table.is_remains());
                 cost += KEY_COST + checksum.bytes;
@@ -165,11 +175,13 @@ impl Survey {
                 cost >= SLICE_COST
             })
         });
+        // A cursor of 0 means that the table is done, so the scan goes on with the next one.
         let next = Table(table.0 + u32::from(cursor == 0));
         self.scan = (next.db() < dbs.used().count()).then_some((next, cursor));
         cost
     }
 
+    /// Takes another step in the checksum of a large value. Returns the cost.
     fn continue_value(&mut self, dbs: &Dbs, item: Item, mut checksum: Checksum) -> usize {
         let Some(entry) = self.entry(dbs, &item) else { return 0 };
         let before = checksum.bytes;
@@ -179,10 +191,11 @@ impl Survey {
         cost
     }
 
+    /// Sorts the next bucket, and turns its checksums into running totals. Returns the cost.
     fn sort_next(&mut self) -> usize {
         let bucket = &mut self.buckets[self.before.len()];
         self.before.push(self.total);
-        bucket.sort_unstable_by_key(|item| item.name);
+        bucket.sort_unstable_by_key(|item| item.name_hash);
         for item in bucket.iter_mut() {
             self.total.sum = self.total.sum.wrapping_add(item.sum);
             item.sum = self.total.sum;
@@ -195,11 +208,14 @@ impl Survey {
     fn file(&mut self, item: Item, checksum: Checksum, sum: Option<u64>) {
         let Some(sum) = sum else { return self.unfinished.push((item, checksum)) };
         self.bytes += checksum.bytes;
-        self.buckets[bucket_of(item.name)].push(Item { sum, ..item });
+        self.buckets[bucket_of(item.name_hash)].push(Item { sum, ..item });
     }
 
     fn entry<'d>(&self, dbs: &'d Dbs, item: &Item) -> Option<&'d crate::store::entry::Entry> {
-        item.table.of(dbs)?.with_hash(item.hash).find(|entry| self.name(item.table, entry.key()) == item.name)
+        item.table
+            .of(dbs)?
+            .with_hash(item.table_hash)
+            .find(|entry| self.name_hash(item.table, entry.key()) == item.name_hash)
     }
 
     /// The key of `item`; `None` if it has been removed since.
@@ -212,8 +228,8 @@ impl Survey {
         let (first, last) = range.bounds();
         let buckets = self.buckets[bucket_of(first)..=bucket_of(last)].iter();
         let from_first =
-            buckets.flat_map(move |bucket| &bucket[bucket.partition_point(|item| item.name < first)..]);
-        from_first.take_while(move |item| item.name <= last)
+            buckets.flat_map(move |bucket| &bucket[bucket.partition_point(|item| item.name_hash < first)..]);
+        from_first.take_while(move |item| item.name_hash <= last)
     }
 
     /// The summary of `range`. The survey must be done.
@@ -224,9 +240,11 @@ impl Survey {
         Summary { count: end.count - start.count, sum: end.sum.wrapping_sub(start.sum) }
     }
 
-    fn below(&self, name: u64) -> Summary {
-        let (bucket, before) = (&self.buckets[bucket_of(name)], self.before[bucket_of(name)]);
-        let count = bucket.partition_point(|item| item.name < name);
+    /// The summary of all items whose hashes are less than `name_hash`.
+    fn below(&self, name_hash: u64) -> Summary {
+        let bucket = &self.buckets[bucket_of(name_hash)];
+        let before = self.before[bucket_of(name_hash)];
+        let count = bucket.partition_point(|item| item.name_hash < name_hash);
         Summary {
             count: before.count + count,
             sum: bucket[..count].last().map_or(before.sum, |item| item.sum),
@@ -234,8 +252,8 @@ impl Survey {
     }
 }
 
-fn bucket_of(name: u64) -> usize {
-    (name >> (64 - BUCKET_BITS)) as usize
+fn bucket_of(name_hash: u64) -> usize {
+    (name_hash >> (64 - BUCKET_BITS)) as usize
 }
 
 impl Partition {

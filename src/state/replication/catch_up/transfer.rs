@@ -85,6 +85,7 @@ impl Transfer {
 
     /// Begins a further pass over the value of `entry`, after the previous one is complete.
     pub(super) fn begin_pass(&mut self, entry: &Entry) {
+        debug_assert!(!self.is_amid_pass(), "the previous pass is complete");
         match self {
             Transfer::Text(text) => {
                 if let ValueRef::Shared(current) = entry.value() {
@@ -144,6 +145,7 @@ impl Transfer {
 
     /// Writes the effects that set `entry` to what has been staged, which must be equal to its value.
     pub(super) fn finish(self, db: usize, entry: &mut Entry, out: &mut Vec<u8>) {
+        debug_assert!(!self.is_amid_pass(), "the last pass is complete");
         let mut layout = Vec::new();
         match (&self, entry.object_mut()) {
             (Transfer::List(_), Some(Object::List(list))) => write_stamps(|nth| list.stamp(nth), &mut layout),
@@ -171,6 +173,15 @@ impl Transfer {
         write_release(out, self.staged());
         if let Transfer::Stream(_, groups) = self {
             groups.values().for_each(|members| write_release(out, members.staged));
+        }
+    }
+
+    /// Whether a pass is known to be incomplete. For the other kinds, only the value could tell.
+    fn is_amid_pass(&self) -> bool {
+        match self {
+            Transfer::Text(text) => !Arc::ptr_eq(&text.old, &text.new),
+            Transfer::Table(members) => !members.names.is_empty() || members.cursor.is_some(),
+            Transfer::List(_) | Transfer::Stream(..) | Transfer::Document(..) => false,
         }
     }
 

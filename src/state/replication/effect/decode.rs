@@ -122,7 +122,8 @@ impl<'a> Effects<'a> {
         self.attach().map(Some).ok_or(Malformed)
     }
 
-    /// Takes the next effect if it has the tags of these `remains`. One with a lock is meant for the key's placeholder instead.
+    /// Takes the next effect if it is an [`Effect::Attach`] with the tags of these `remains`. One that has a lock is not
+    /// taken, as it belongs to the key's placeholder.
     pub(crate) fn next_if_tags_of(&mut self, remains: &Put<'_>) -> Option<Attachment<'a>> {
         let mut after = Effects { reader: Reader(self.reader.0), spans: SmallVec::new(), ..*self };
         let Attach { db, key, attachment, .. } = after.next_if_attach().ok()??;

@@ -152,6 +152,7 @@ impl HintSender {
             // Frames without entries advance `sent` without a message, so the last answer covers them too.
             progress.kept = if progress.in_flight.is_empty() { progress.sent } else { end };
         }
+        // Find the highest position that enough hint holders have confirmed. This node counts as having everything.
         let living: VecSet<NodeId> = living_hint_holders(map).collect();
         let hint_holders = map.keepers.keys().copied().collect();
         let reached: VecSet<u64> = self.hint_holders.values().map(|progress| progress.kept).collect();

@@ -95,7 +95,8 @@ impl Pledges {
         let mut inner = self.lock_and_expire(now_ns);
         let map = &inner.map;
         let databases = databases & !inner.unreplicated;
-        // A pledge to a replica that stops or stalls would delay writes, and one by a draining primary its hand-overs.
+        // A pledge to a replica that stops or stalls would delay writes. A pledge by a draining primary would delay its
+        // hand-overs.
         let is_steady = map.serves(replica)
             && !map.is_draining(replica)
             && !probation::is_on(map, replica)
