@@ -232,6 +232,7 @@ impl Connection {
 
     /// Ready with true once its replies can be completed and sent, and with false if something has failed.
     fn poll_parked(&mut self, flight: &mut Option<Flight>, waker: &Waker) -> Poll<bool> {
+        debug_assert!(self.is_joined, "its task may use a parked connection");
         let task = &mut Context::from_waker(waker);
         if !ready!(self.client.conditions.waits.poll(task)) {
             return Poll::Ready(false);
@@ -248,6 +249,7 @@ impl Connection {
 
     /// Leaves the wait to the connection's task, with the `flight` if there is one.
     fn take_over(&mut self, flight: Option<Flight>) -> Turn {
+        debug_assert!(self.is_joined, "its task may use a parked connection");
         (self.was_parked, self.flight) = (true, flight.map(Box::new));
         Turn::AwaitNodes
     }

@@ -116,6 +116,7 @@ impl FeedOrder {
     pub(super) fn pop(&mut self) -> Option<Request> {
         let ticket = self.ready.pop_front()?;
         let request = self.requests.remove(&ticket).expect("a request is ready once");
+        debug_assert_eq!(request.predecessors, 0, "it would overtake a request that it waits for");
         self.bytes -= request.bytes;
         for &(partition, resource) in &request.resources {
             self.dequeue(ticket, partition, resource);

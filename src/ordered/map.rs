@@ -120,6 +120,7 @@ impl<K: Ord, V> VecMap<K, V> {
         }
         keys.truncate(kept);
         values.truncate(kept);
+        debug_assert!(keys.is_sorted_by(|a, b| a < b), "keys are searched by bisection");
         VecMap { keys, values }
     }
 

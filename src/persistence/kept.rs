@@ -99,6 +99,7 @@ pub(super) fn replace(
     described: Option<&[u8]>,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
+    debug_assert!(state.snapshots.is_turn_taken(), "files change only with the turn to take a snapshot");
     let (Some(cluster), Some(new)) = (cluster_of(state), described) else {
         return super::own::replace(state, path, write);
     };

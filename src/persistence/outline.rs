@@ -139,6 +139,10 @@ impl Outline {
             step("FT.CREATE", name, words);
         }
         for (alias, index) in &wanted.aliases {
+            debug_assert!(
+                wanted.indexes.contains_key(&(alias.0, index.clone())),
+                "an alias without an index"
+            );
             match left.aliases.get(alias) {
                 None => step("FT.ALIASADD", alias, std::slice::from_ref(index)),
                 Some(other) if other != index => step("FT.ALIASUPDATE", alias, std::slice::from_ref(index)),

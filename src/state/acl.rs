@@ -79,6 +79,7 @@ impl User {
     }
 
     fn set(&self, rules: Rules) {
+        debug_assert!(!self.is_gone(), "a removed user would get permissions again");
         let mut held = self.rules.write();
         self.free.store(rules.is_free(), Ordering::Relaxed);
         self.open.store(rules.is_open(), Ordering::Relaxed);

@@ -285,12 +285,14 @@ impl Log {
 
     /// Records that everything up to `position` is written.
     pub(crate) fn note_written(&self, position: u64) {
+        debug_assert!(position >= self.synced.load(Ordering::Relaxed), "less is written than was synced");
         self.written.store(position, Ordering::Release);
         self.wake();
     }
 
     /// Records that everything up to `position` outlives a power cut.
     pub(crate) fn note_synced(&self, position: u64) {
+        debug_assert!(position <= self.written.load(Ordering::Relaxed), "more is synced than was written");
         self.synced.store(position, Ordering::Release);
         self.wake();
     }

@@ -235,6 +235,7 @@ impl Definitions {
         }
         self.bytes -= definition.bytes();
         self.all.remove(setting);
+        debug_assert!(self.all.len() > 0 || self.bytes == 0, "the sum has drifted");
     }
 }
 

@@ -615,6 +615,7 @@ impl Db {
             removals.count(hash(entry.key()));
         }
         self.volatile -= usize::from(entry.expires_at().is_some());
+        debug_assert!(self.volatile <= self.table.len(), "more expiries are counted than there are entries");
         if self.fielded > 0 {
             self.fielded -= usize::from(entry.field_expiry().is_some());
         }

@@ -1,8 +1,8 @@
 //! Excerpts of values. A command on keys of several nodes runs on copies, and mostly needs little of a large value: the end of a queue, some
 //! members, a range, or only that it exists.
 //!
-//! Invariant: an excerpt is never empty. That for a pop or move has an element besides the part that was asked for, so it becomes empty no
-//! sooner than its value.
+//! Invariant: an excerpt of a list, set, sorted set or hash is never empty. That for a pop or move has an element besides the part that was
+//! asked for, so it becomes empty no sooner than its value.
 
 use super::entry::{Entry, Payload, ValueRef};
 use super::types::Limits;
@@ -300,6 +300,7 @@ fn set_of<'a>(members: impl IntoIterator<Item = Element<'a>>, limits: &Limits) -
     for member in members {
         set.add(member, limits.set);
     }
+    debug_assert!(!set.is_empty(), "an empty excerpt");
     Object::Set(set)
 }
 
@@ -311,6 +312,7 @@ fn zset_of<'a>(members: impl IntoIterator<Item = (Element<'a>, f64)>, limits: &L
     for (member, score) in members {
         zset.add(member.as_bytes(&mut buffer), score, AddOptions::default(), limits.zset);
     }
+    debug_assert!(!zset.is_empty(), "an empty excerpt");
     Object::ZSet(zset)
 }
 

@@ -386,6 +386,7 @@ impl<T: Keyed> Table<T> {
         let item = self.segments[place.segment as usize].remove(place.index as usize);
         self.len -= 1;
         if self.len == 0 {
+            debug_assert!(self.segments.iter().all(|segment| segment.items.is_empty()), "`len` has drifted");
             self.clear();
         }
         item

@@ -62,6 +62,7 @@ impl Pending {
     /// Adds the request with the [next `id`](Pending::next_id), and returns the number of its slot.
     #[inline]
     pub(super) fn add(&mut self, id: u64, end: u64, veto: Option<Veto>) -> u32 {
+        debug_assert_eq!(id, self.next_id(), "the id names another slot, or an earlier request");
         let slot = Slot { generation: (id >> 32) as u32, end, veto, answer: Answer::Awaited(None) };
         match self.free.pop() {
             Some(number) => self.slots[number as usize] = slot,
@@ -87,6 +88,7 @@ impl Pending {
     pub(super) fn remove(&mut self, number: u32) -> Option<Result<Bytes, CallError>> {
         self.free.push(number);
         let slot = self.slot(number);
+        debug_assert!(!matches!(slot.answer, Answer::Free), "a slot is returned twice");
         slot.generation = slot.generation.wrapping_add(1);
         match std::mem::replace(&mut slot.answer, Answer::Free) {
             Answer::Here(answer) => Some(answer),
@@ -114,6 +116,7 @@ impl Slot {
     /// Stores the `answer`, and returns the task to wake.
     #[inline]
     pub(super) fn complete(&mut self, answer: Result<Bytes, CallError>) -> Option<Waker> {
+        debug_assert!(self.is_awaiting(), "a late answer must be ignored");
         match std::mem::replace(&mut self.answer, Answer::Here(answer)) {
             Answer::Awaited(waker) => waker,
             Answer::Free | Answer::Here(_) => None,

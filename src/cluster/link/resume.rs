@@ -54,6 +54,7 @@ impl Resume {
 
     /// Records that this many bytes of frames were read.
     pub(super) fn note_read(&mut self, count: usize) {
+        debug_assert!(self.number.is_none(), "no frames are read until both sides have said their numbers");
         self.received += count as u64;
     }
 

@@ -220,6 +220,7 @@ impl Directory {
     }
 
     pub(super) fn write_manifest(&self, Manifest { base, last }: Manifest) -> io::Result<()> {
+        debug_assert!(base <= last, "a base needs its file of records");
         let text = format!("{MANIFEST_HEAD}\nbase {base}\nlast {last}\n");
         file::replace(&self.manifest_path(), |file| file.write_all(text.as_bytes()))
     }

@@ -95,6 +95,12 @@ impl Lanes {
     pub(super) fn gather(&self, out: &mut Vec<u8>) {
         let mut lanes: Vec<_> = self.iter().map(|lane| lane.records.lock()).collect();
         let len: usize = lanes.iter().map(|lane| lane.bytes.len()).sum();
+        debug_assert!(
+            self.iter().zip(&lanes).all(|(lane, records)| {
+                records.bytes.is_empty() || lane.last.load(Ordering::Relaxed) == self.gathered() + 1
+            }),
+            "records that are gathered together have one position"
+        );
         self.gathered.fetch_add(len as u64, Ordering::AcqRel);
         if len <= MAX_KEPT_BYTES {
             merge(lanes.iter().flat_map(|lane| lane.runs()), len, out);

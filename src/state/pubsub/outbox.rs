@@ -161,6 +161,10 @@ impl Outbox {
     }
 
     fn append(&self, queue: &mut Queue, parcel: Arc<Parcel>, waits: Option<Box<Waits>>) -> u64 {
+        debug_assert!(
+            !self.has_missed.load(Ordering::Relaxed),
+            "the node must first hear of the dropped news"
+        );
         queue.bytes += parcel.bytes;
         queue.items.push_back((parcel, waits));
         if queue.sent + 1 == queue.items.len() {

@@ -199,6 +199,10 @@ impl Ejections {
         let (start, end) = (record.start, record.end());
         let absence = record.ejected.get_mut(&server).expect("only its claimer readmits it");
         let Some(from) = absence.from else { return Next::Emptiness };
+        debug_assert!(
+            [start, from, absence.taken, end].is_sorted(),
+            "the log lacks keys that the server needs"
+        );
         let logged = |first: u64| record.log.range((first - start) as usize..).cloned();
         if absence.taken < end {
             let batch = Vec::from_iter(logged(absence.taken).take(BATCH_KEYS));

@@ -488,6 +488,7 @@ impl Kept {
             self.bytes += index.bytes();
             self.has_sparse |= index.is_sparse();
         }
+        debug_assert!(!self.all.is_empty() || self.bytes == 0, "the sum has drifted");
         self.room.free = most.saturating_sub(self.bytes);
         Some(result)
     }

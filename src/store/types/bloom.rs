@@ -172,6 +172,7 @@ impl Bloom {
         }
         self.links.reserve_exact(1);
         self.links.push(Link::new(shape).ok_or(Refusal::Exhausted)?);
+        debug_assert!(self.header().is_valid(), "the filter could not be loaded again");
         Ok(())
     }
 

@@ -518,6 +518,7 @@ impl Hash {
             for (name, value) in Pairs(listpack.iter()) {
                 fields.set(name.as_bytes(&mut names), value.as_bytes(&mut values), false);
             }
+            debug_assert_eq!(2 * fields.table().len(), listpack.len(), "a name is repeated");
             self.form = Form::Table(Box::new(fields));
         }
         match &mut self.form {

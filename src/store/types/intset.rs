@@ -212,6 +212,7 @@ impl IntSet {
         let len = self.len() + 1;
         self.bytes = wide;
         self.write_len(len);
+        debug_assert!(IntSet::validate(&self.bytes), "the new member belongs at one end");
     }
 
     /// Offers its memory.

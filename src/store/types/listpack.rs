@@ -374,6 +374,7 @@ impl Listpack {
         if removed > 0 {
             self.resize_span(write, self.end() - write, 0);
             self.count_changed(-(removed as isize));
+            debug_assert!(Listpack::validate(&self.bytes), "an entry was moved in part");
         }
         removed
     }
@@ -386,6 +387,10 @@ impl Listpack {
         tail.set_count(moved);
         self.resize_span(position, self.end() - position, 0);
         self.count_changed(-(moved as isize));
+        debug_assert!(
+            Listpack::validate(&self.bytes) && Listpack::validate(&tail.bytes),
+            "split within an entry"
+        );
         tail
     }
 

@@ -413,6 +413,7 @@ impl Set {
             for member in self.iter() {
                 members.add(member.as_bytes(&mut itoa::Buffer::new()));
             }
+            debug_assert_eq!(members.table.len(), self.len(), "a member is repeated");
             self.form = Form::Table(members);
         }
         match &mut self.form {

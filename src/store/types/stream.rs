@@ -536,6 +536,7 @@ impl Stream {
             };
             self.recording.save_node(node.first, || Some(node.clone()));
             node.delete(&doomed);
+            debug_assert!(node.len() > 0, "a node without a live entry");
             self.len -= doomed.len() as u64;
             return gone + doomed.len() as u64;
         }

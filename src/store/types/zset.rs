@@ -441,6 +441,7 @@ impl ZSet {
                     let gone = members.remove(entry.member.bytes()).expect("table and tree agree");
                     *member_bytes -= gone.allocated_bytes();
                 });
+                debug_assert_eq!(members.len(), order.len(), "table and tree disagree");
             }
         }
         ranks.len()

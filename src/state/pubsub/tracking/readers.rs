@@ -70,6 +70,7 @@ impl ReaderTable {
         }
         let entry = self.keys.find_entry(self.hasher.hash_one(key), |(other, _)| **other == *key).ok()?;
         let ((_, readers), _) = entry.remove();
+        debug_assert!(!readers.is_empty(), "a key without a reader");
         self.items -= readers.len();
         Some(readers)
     }
@@ -109,6 +110,7 @@ impl ReaderTable {
             slice.looks_left -= 1;
             let Ok(mut entry) = self.keys.get_bucket_entry(bucket) else { continue };
             let (key, readers) = entry.get_mut();
+            debug_assert!(!readers.is_empty(), "a key without a reader");
             slice.looks_left = slice.looks_left.saturating_sub(readers.len());
             slice.seen_items += readers.len();
             let had_client = has_client(readers);

@@ -35,6 +35,10 @@ impl Scans {
         self.split_at(positions.start);
         self.split_at(positions.end);
         self.0.extract_if(positions.clone(), |_, _| true).for_each(drop);
+        debug_assert!(
+            self.0.range(..positions.end).next_back().is_none_or(|(_, (end, _))| *end <= positions.start),
+            "a range overlaps these positions"
+        );
         let Some(cursor) = cursor else { return };
         match self.0.range_mut(..positions.start).next_back() {
             Some((_, before)) if *before == (positions.start, cursor) => before.0 = positions.end,

@@ -28,6 +28,7 @@ fn child(hash: u32, used_bits: u32) -> usize {
 impl Names {
     /// A trie of sorted `entries`, whose hashes agree in the first `used_bits`.
     pub fn new(mut entries: &[Entry], used_bits: u32) -> Names {
+        debug_assert!(entries.is_sorted(), "buckets are searched by bisection");
         if entries.len() <= MAX_BUCKET || used_bits == u32::BITS {
             return Names::Bucket(entries.to_vec());
         }

@@ -56,6 +56,8 @@ impl Number {
 
     #[inline]
     fn spell(self, mut emit: impl FnMut(&str)) {
+        debug_assert!(!matches!(self, Number::Big(big) if i64::try_from(big).is_ok()), "it fits an `Int`");
+        debug_assert!(self.to_f64().is_finite(), "JSON has no text for this number");
         match self {
             Number::Int(int) => emit(itoa::Buffer::new().format(int)),
             Number::Big(big) => emit(itoa::Buffer::new().format(big)),

@@ -69,10 +69,17 @@ impl Tree {
 
     fn of_parts(parts: Box<[Arc<Tree>]>) -> Arc<Tree> {
         let kind = parts[0].kind;
+        debug_assert!(parts.iter().all(|part| part.height() == parts[0].height()), "leaves differ in depth");
+        debug_assert!(parts.iter().all(|part| part.names.is_none()), "only a root has names");
         let sum = |of: fn(&Tree) -> usize| parts.iter().map(|part| of(part)).sum::<usize>();
         let commas = if kind == Kind::String { 0 } else { parts.len() - 1 };
         let text_len = sum(|part| part.text_len - 2) + commas + 2;
         Tree::new(kind, sum(|part| part.len), text_len, sum(|part| part.bytes), Body::Branch(parts))
+    }
+
+    /// The number of branches on the way to its first leaf.
+    fn height(&self) -> usize {
+        if let Body::Branch(parts) = &self.body { 1 + parts[0].height() } else { 0 }
     }
 
     /// The leaves of a string.

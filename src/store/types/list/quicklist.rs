@@ -182,6 +182,8 @@ impl Quicklist {
         let before = self.nodes.len();
         self.nodes.retain(|node| node.count > 0);
         self.bytes -= (before - self.nodes.len()) * Listpack::EMPTY_BYTES;
+        debug_assert_eq!(self.len, self.nodes.iter().map(|node| node.count).sum::<usize>());
+        debug_assert_eq!(self.bytes, self.nodes.iter().map(|node| node.listpack.byte_len()).sum::<usize>());
         self.shrink();
         most - left
     }

@@ -179,6 +179,7 @@ impl Stream {
             (producers, _) => *producers = None,
         }
         self.len = checkpoint.len;
+        debug_assert_eq!(self.nodes.is_empty(), self.len == 0, "a change was not recorded");
         self.entries_added = checkpoint.entries_added;
         self.last_id = checkpoint.last_id;
         self.max_deleted_id = checkpoint.max_deleted_id;

@@ -131,6 +131,12 @@ impl Group {
         for (id, pending) in &self.pending {
             pending.consumer.iter().for_each(|name| ids.entry(name).or_default().push(*id));
         }
+        debug_assert!(
+            self.consumers
+                .iter()
+                .all(|(name, consumer)| consumer.pending == ids.get(name).map_or(0, Vec::len)),
+            "a consumer has miscounted its pending entries"
+        );
         ids
     }
 
@@ -259,6 +265,7 @@ impl Group {
     }
 
     fn insert(&mut self, id: StreamId, mut pending: Pending) {
+        debug_assert!(!self.pending.contains_key(&id), "the indexes and counts would keep the old entry");
         // Clients read the number as a signed one.
         pending.deliveries = pending.deliveries.min(i64::MAX as u64);
         if let Some(by_time) = self.by_time.get_mut() {

@@ -268,6 +268,10 @@ impl Node {
     fn append(&mut self, right: Node) {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) => {
+                debug_assert!(
+                    left[left.len() - 1].is_before(right[0].score, right[0].member.bytes()),
+                    "entries ascend from leaf to leaf"
+                );
                 left.reserve_exact(right.len());
                 left.extend(right);
             }
