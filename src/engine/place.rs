@@ -52,9 +52,9 @@ use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use waves::When;
 
-/// How many requests a pipeline gets room for once it has more than a few.
+/// Capacity of the list of forwarded requests once it outgrows a quarter of this, which saves a reallocation.
 const USUAL_PIPELINE: usize = 16;
-/// The most room that a part of a request gets before its keys are known, in bytes.
+/// Maximum bytes reserved for a part of a split request before its keys are known.
 const MAX_GUESSED_BYTES: usize = 16 << 10;
 
 /// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
@@ -64,6 +64,7 @@ pub fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held
     if context.state.cluster.is_on() { forward_in_turn(context, row, args, held) } else { None }
 }
 
+/// [`forward`] in a cluster. Decides when the request may run, given the earlier ones of its pipeline, and then where.
 #[inline(never)]
 fn forward_in_turn(
     context: &mut RequestContext,
@@ -78,15 +79,15 @@ fn forward_in_turn(
             Placement::AsUsual => {}
         }
     }
-    let asked = context.client.pipeline.forwarded.len();
-    // MULTI waits here too, so that EXEC finds all watches.
-    if asked > 0 && context.client.pipeline.waves.waits_for_watch(row.command, held) {
+    let earlier_count = context.client.pipeline.forwarded.len();
+    // This check precedes the one for inert commands: MULTI has to wait too, so that EXEC finds all watches.
+    if earlier_count > 0 && context.client.pipeline.waves.waits_for_watch(row.command, held) {
         return Some(Flow::Contended);
     }
-    if asked > 0 && held.is_empty() && waves::is_inert(row.command) {
+    if earlier_count > 0 && held.is_empty() && waves::is_inert(row.command) {
         return None;
     }
-    let follows_others = asked > 0 || waves::has_own_changes(context.client, held);
+    let follows_others = earlier_count > 0 || waves::has_own_changes(context.client, held);
     let when = if follows_others { waves::when(context, &[(row, args)], held) } else { When::Now };
     let wave = match when {
         When::Now => None,
@@ -97,17 +98,19 @@ fn forward_in_turn(
         }
         When::Afterwards => return Some(Flow::Contended),
     };
-    // Earlier replies would wait for this one, and the client may do nothing before it has read them.
+    // Send the earlier replies before a request blocks. They would be stuck behind it, and the client may need them to
+    // do what unblocks it.
     if row.command.needs_attempts(args)
         && !context.client.is_peer()
-        && (asked > 0 || !context.out.is_empty() || context.client.conditions.messages.is_some())
+        && (earlier_count > 0 || !context.out.is_empty() || context.client.conditions.messages.is_some())
     {
         return Some(Flow::Full);
     }
     let had_local_part = context.client.pipeline.has_local_part;
     let flow = single::place(context, row, args, held, wave.is_some());
-    // A distributed request runs here and is shown to this node's monitors then.
-    if context.client.pipeline.forwarded.get(asked).is_some_and(|request| request.distributed.is_none()) {
+    let pushed = context.client.pipeline.forwarded.get(earlier_count);
+    // A distributed request has its wave already, and is shown to the monitors when it runs.
+    if pushed.is_some_and(|request| request.distributed.is_none()) {
         context.client.pipeline.waves.has_wide |= held.len() > 1;
         if let Some(wave) = wave {
             context.client.pipeline.defer_last(wave, had_local_part);
@@ -150,8 +153,8 @@ fn distribute(context: &mut RequestContext, request: Distributed) {
     }
 }
 
-/// Whether a client's request for the `held` partitions of this node has arguments that are first staged at their replicas.
-/// That happens on the way of a forwarded request.
+/// Whether a client's request for the `held` partitions of this node has large arguments that must be staged at their
+/// replicas first. Only forwarded requests are staged, so this node forwards it to itself.
 #[inline]
 fn is_staged(context: &RequestContext, command: &Command, args: Args, held: &Held<'_>) -> bool {
     is_worth_staging(args.extent())
@@ -169,17 +172,18 @@ pub fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -
     if context.client.is_peer() || !context.state.cluster.is_on() {
         return false;
     }
-    let (mut any, mut here) = (false, false);
+    let mut has_keys = false;
+    let mut has_local_key = false;
     for spec in command.keys {
         spec.visit(args, &mut |at| {
-            any = true;
-            here |= context
+            has_keys = true;
+            has_local_key |= context
                 .state
                 .cluster
                 .leads(context.state.keyspace.partition_of(context.client.db, &args[at]));
         });
     }
-    any && !here
+    has_keys && !has_local_key
 }
 
 /// Whether a peer's request for the `held` partitions has to be refused, as it [is misrouted](is_misrouted) or [late](is_late).
@@ -189,8 +193,9 @@ fn must_be_sent_again(context: &RequestContext, held: &Held<'_>) -> bool {
         || held.iter().any(|(_, partition)| is_late(context.client, partition))
 }
 
-/// Whether a peer sent a request when another node was primary, or this node in an earlier epoch, or has sent it again
-/// since. The client may have been told that the outcome is unknown and does not expect the request to run now.
+/// Whether a peer's request is outdated: it was sent when another node was primary, or this node in an earlier epoch,
+/// or a retry of it has arrived already. It must not run, as its client may have been told that the outcome is unknown,
+/// and have moved on.
 pub(crate) fn is_late(client: &Client, partition: &Partition) -> bool {
     client.peer().is_some_and(|peer| {
         let was_repeated = |replication: &Replication| replication.completions.is_late(peer.attempt);
@@ -198,8 +203,8 @@ pub(crate) fn is_late(client: &Client, partition: &Partition) -> bool {
     })
 }
 
-/// Whether a peer has placed a request by another table of regions than this node has. It might run in another partition than
-/// that in which the peer would look for its record.
+/// Whether a peer has placed a request by a different table of regions than this node has. The request might then run
+/// in one partition, while a retry looks for its record in another.
 #[inline]
 pub(crate) fn is_misrouted(state: &State, client: &Client) -> bool {
     client
@@ -247,6 +252,7 @@ pub(crate) fn pops(command: &Command) -> bool {
     !command.keys.is_empty() && command.keys.iter().all(takes)
 }
 
+/// Adds a request with these `parts` to the connection's forwarded ones, and reserves the place of its reply.
 #[inline]
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let mut caller = Requester::of(context.client, context.out.proto);
@@ -254,7 +260,7 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
     context.client.pipeline.ends_batch |= parts.iter().any(|part| part.form.token().is_some());
-    // Large answers must not pile up here.
+    // End the batch before its answers take too much memory.
     context.client.pipeline.ends_batch |=
         context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len());
     if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
@@ -276,8 +282,10 @@ pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
     })
 }
 
+/// Adds a distributed request to the connection's forwarded ones. It ends the present stage, or the batch.
 fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
-    // Routing decides for each of its attempts whether that needs a transaction.
+    // A blocking request is sent as attempts. `routing/blocking.rs` finds the partition of each, and decides whether
+    // it needs a transaction, so the target here is a placeholder.
     if let ([(row, args)], true) = (&*distributed.requests, distributed.may_wait()) {
         push(context, smallvec![Part::new(Target::Partition(0), row.command, args.as_args())], Merge::Only);
         return;
@@ -309,17 +317,18 @@ fn is_spread(command: &Command, args: Args) -> bool {
 
 /// Splits a request by the nodes that serve its keys.
 fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
-    // WATCH is split only here, as transactions and upstream servers need it whole.
+    // WATCH takes the `else` branch. Its row is not `Spread::Keys`, as transactions and upstream servers need it whole.
     let (stride, merge) =
         if let Spread::Keys(stride, merge) = command.spread { (stride, merge) } else { (1, Merge::Concat) };
     let (args, common) = super::table::spec::own_and_common(command.keys, args);
     let map = context.state.cluster.local_map();
-    let (mut nodes, mut parts) = (SmallVec::<[NodeId; 8]>::new(), Parts::new());
+    let mut nodes = SmallVec::<[NodeId; 8]>::new();
+    let mut parts = Parts::new();
     let count = (args.len() - 1) / stride;
-    // Each part gets room for half as much again as its share, so that few of them have to grow.
+    // Reserve 1.5 times the average share for each part, so that few of them have to grow.
     let members = map.members.len().max(1);
-    let (keys, bytes) =
-        ((count * 3 / 2 / members + 1).min(count), (args.extent() * 3 / 2 / members).min(MAX_GUESSED_BYTES));
+    let keys = (count * 3 / 2 / members + 1).min(count);
+    let bytes = (args.extent() * 3 / 2 / members).min(MAX_GUESSED_BYTES);
     parts.reserve_exact(members.min(count));
     for key in 0..count {
         let at = 1 + key * stride;
@@ -342,7 +351,7 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     push(context, parts, merge);
 }
 
-// Released paths.
+// Earlier releases have exported these items under these paths.
 #[doc(hidden)]
 pub use {
     forwarded::{Form, Forwarded, Part, Parts, Requester as Caller, Target, by_primary},

@@ -62,8 +62,9 @@ impl PendingRequest<'_> {
         let first = &self.request.parts[0];
         let mut removed = 0;
         loop {
-            // A step waits for flushes, but not for those of a node that counts as down (`regions/flushes.rs`). Nor does it for a gateway's,
-            // which start over: their clients must get no error.
+            // A region's step normally waits for flushes, so keys rarely move in the middle of one. It does not wait
+            // for a node that counts as down (`regions/flushes.rs`), whose flush then has an unknown outcome. Nor does
+            // it wait for a gateway. That is no failure, so a gateway's flush starts over instead.
             let is_partial = self.request.flush.is_some() && self.given_up != PartitionSet::ALL;
             if is_partial && !self.worker.state.cluster.is_gateway() {
                 // This error replaces the answers of all parts.

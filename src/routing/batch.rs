@@ -105,7 +105,8 @@ pub(crate) fn answer_blocking<'a>(
             answered
         });
     }
-    // A new request is alone. It needs no waves, whose futures would double the memory of a blocked client.
+    // The usual case: the request is alone, and has not been sent. It skips the code for waves, whose futures would
+    // double the memory of a blocked client.
     Box::pin(async move {
         if !erased(crate::broadcast::settings::known(worker, client, *until)).await {
             client.ending = Ending::Now;
@@ -115,32 +116,37 @@ pub(crate) fn answer_blocking<'a>(
         forwarded.shrink_to_fit();
         track(&worker.state, &forwarded);
         let request = &forwarded[0];
-        let mut course = Course::begin(client, None);
-        let answer = PendingRequest::new(worker, client, request, &[], *until, &mut course.failure)
+        let mut awaiting = AnswerWait::begin(client, None);
+        let answer = PendingRequest::new(worker, client, request, &[], *until, &mut awaiting.failure)
             .block(&request.parts[0])
             .await;
         let mut answered = Box::<Answered>::default();
         let mut batch = Batch::new(worker, client, &mut answered, until, &forwarded);
-        let answer = batch.conclude(request, 0, course, answer);
+        let answer = batch.conclude(request, 0, awaiting, answer);
         batch.note_answer(request, 0, answer);
         batch.end(forwarded);
         answered
     })
 }
 
-/// How the wait for one answer has gone.
-struct Course {
+/// The state of the wait for one answer, from which [`Batch::conclude`] learns what the answer depends on.
+struct AnswerWait {
     began: Instant,
-    /// How often the connection's waits had been added to by then.
+    /// The connection's count of additions to its waits, when this began. If it has grown, a part has run here.
     waits: u32,
     /// The request's number, if it had been sent by then.
     number: Option<u64>,
     failure: Option<Failure>,
 }
 
-impl Course {
-    fn begin(client: &Client, number: Option<u64>) -> Course {
-        Course { began: Instant::now(), waits: client.conditions.waits.additions(), number, failure: None }
+impl AnswerWait {
+    fn begin(client: &Client, number: Option<u64>) -> AnswerWait {
+        AnswerWait {
+            began: Instant::now(),
+            waits: client.conditions.waits.additions(),
+            number,
+            failure: None,
+        }
     }
 }
 
@@ -280,7 +286,8 @@ impl<'a> Batch<'a> {
 
     /// The version of the map under which the `requests` may be sent together.
     fn routed_under(&self, requests: &[Forwarded]) -> u64 {
-        // Earlier waves have been answered, and under any map one partition has one node.
+        // A request of a later wave with one part may go under the newest map: the earlier waves have been answered,
+        // and under any map its partition has one node.
         let fits_any_map = |request: &Forwarded| {
             request.wave > 0
                 && request.merge == Merge::Only
@@ -342,12 +349,13 @@ impl<'a> Batch<'a> {
                 Some(flight) => (flight.asked, flight.numbers),
                 None => ask_all(self.worker, self.client, sent, self.routed_under(sent)),
             };
-            let (mut done, mut resender) = (0, Resender::default());
+            let mut done = 0;
+            let mut resender = Resender::default();
             while let Some(request) = sent.split_off_first_mut() {
                 let parts = &mut asked[done..][..request.parts.len()];
                 done += parts.len();
                 let place = places.next().expect("one for each request");
-                let (answer, came_alone) = match ready_answer(request, parts, &mut self.client.report) {
+                let (answer, was_sent_alone) = match ready_answer(request, parts, &mut self.client.report) {
                     Some(answer) => (answer, false),
                     None => self.await_answer(request, place, parts, sent).await,
                 };
@@ -356,7 +364,7 @@ impl<'a> Batch<'a> {
                 if std::mem::take(&mut self.client.request.has_dropped_answer) {
                     super::size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
                 }
-                if came_alone && !sent.is_empty() {
+                if was_sent_alone && !sent.is_empty() {
                     let began = Instant::now();
                     Box::pin(resender.send_requests(self.worker, self.client, sent, &mut asked, done)).await;
                     *self.until += began.elapsed();
@@ -365,8 +373,9 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also returns whether it has
-    /// taken a round trip of its own.
+    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also
+    /// returns whether a part has taken a round trip of its own, in which case the later requests probably have to be
+    /// sent again.
     async fn await_answer(
         &mut self,
         request: &mut Forwarded,
@@ -375,7 +384,7 @@ impl<'a> Batch<'a> {
         later: &[Forwarded],
     ) -> (Bytes, bool) {
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
-        let mut course = Course::begin(self.client, number);
+        let mut awaiting = AnswerWait::begin(self.client, number);
         let distributed = request.distributed.take();
         self.note_changes(distributed.as_deref());
         let has_signal = distributed.as_ref().is_some_and(|distributed| {
@@ -391,19 +400,25 @@ impl<'a> Batch<'a> {
         // If this request was not sent, no later request was sent to its node either.
         let later = if number.is_some() { later } else { &[] };
         let mut pending =
-            PendingRequest::new(self.worker, self.client, request, later, *self.until, &mut course.failure);
+            PendingRequest::new(self.worker, self.client, request, later, *self.until, &mut awaiting.failure);
         let answer = match distributed {
             Some(distributed) => Box::pin(pending.distribute_counting(*distributed)).await,
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
-        let came_alone = pending.lone_answers > 0;
+        let was_sent_alone = pending.lone_answers > 0;
         self.client.request.later_requests = 0;
-        (self.conclude(request, place, course, answer), came_alone)
+        (self.conclude(request, place, awaiting, answer), was_sent_alone)
     }
 
     /// Notes what an awaited `answer` depends on, and how it has failed.
-    fn conclude(&mut self, request: &Forwarded, place: usize, course: Course, answer: Vec<u8>) -> Bytes {
-        let Course { began, waits, number, failure } = course;
+    fn conclude(
+        &mut self,
+        request: &Forwarded,
+        place: usize,
+        awaiting: AnswerWait,
+        answer: Vec<u8>,
+    ) -> Bytes {
+        let AnswerWait { began, waits, number, failure } = awaiting;
         // If this node has run a part, the answer depends on its lease and its replicas.
         let has_lapsed = !self.client.conditions.lease.end(&self.worker.state.cluster);
         if has_lapsed || self.client.conditions.waits.additions() != waits {
@@ -411,7 +426,8 @@ impl<'a> Batch<'a> {
             self.answered.unconfirmed.push(place);
         }
         if failure == Some(Failure::Unknown) && request.caller.holds {
-            // The report of the messages that it holds back is lost. Without its number, they are released after all others.
+            // The report that names its held messages was lost with the answer, so release them by the request's
+            // number. If that is unknown too, they are released after all others.
             self.client.report.note_held(number.unwrap_or_default());
         }
         if let Some(failure) = failure {
@@ -462,12 +478,13 @@ impl<'a> Batch<'a> {
         {
             // The invalidation for the client's own write also ends the tracking of keys that it read afterwards.
             track(&worker.state, &forwarded[write + 1..]);
-            // The primary may have dropped that invalidation, and its word of this comes by another link than its answer.
+            // The primary may have dropped that invalidation. Its notice of that takes another link than its answer,
+            // and may be late, so invalidate all keys.
             if worker.state.may_be_given_up() {
                 tracked.tracker.tell(None);
             }
         }
-        // A script has shown its own database as the connection's, for CLIENT LIST.
+        // Restore the database that CLIENT LIST shows, which a script may have changed.
         client.select(client.db);
         client.pipeline.note_sizes(self.bytes, forwarded.len());
         if self.has_failed {

@@ -66,7 +66,8 @@ struct Wait<'a, 'p> {
     is_split: bool,
 }
 
-/// The attempts of a request, and what they have found out.
+/// Makes the attempts of a request, and keeps what they have found out. It is apart from [`Wait`], so that an attempt
+/// can run while the queues are asked.
 struct Tries<'a, 'p> {
     attempts: Attempts<'a, 'p>,
     command: &'static Command,
@@ -133,7 +134,7 @@ impl<'a, 'p> Wait<'a, 'p> {
         Err(Ended::Unblocked(Unblock::TimeUp))
     }
 
-    /// Cuts the request into one for each key.
+    /// Works out the shape of the request, and its separate request for each key.
     fn cut(&mut self) -> Result<(), Ended> {
         (self.shape, self.keys) =
             shape::of(self.tries.command, self.tries.request.as_args()).ok_or_else(out_of_memory)?;
@@ -147,7 +148,8 @@ impl<'a, 'p> Wait<'a, 'p> {
         loop {
             let mut new_map = pin!(cluster.newer(cluster.version()));
             self.queues.ask_for_next(&self.keys);
-            // The requests for single streams cannot be made again, as only they have the ids that `$` stood for.
+            // Free the requests for single keys during the wait, as `cut` can rebuild them. Those for single streams
+            // have to stay, as only they have the ids that `$` stood for.
             if !(self.is_split && matches!(self.shape, Shape::Read)) {
                 self.keys.clear();
             }
@@ -232,8 +234,9 @@ impl<'a, 'p> Wait<'a, 'p> {
             self.check_client()?;
         }
         match self.tries.one(self.tries.request.clone()).await? {
-            Some(pinned) if pinned != self.tries.request => {
-                self.tries.request = pinned;
+            // Ids such as `$` have been resolved.
+            Some(resolved) if resolved != self.tries.request => {
+                self.tries.request = resolved;
                 self.cut()?;
             }
             Some(_) => {}
@@ -266,7 +269,8 @@ impl<'a, 'p> Wait<'a, 'p> {
     /// Reads all streams in one request, as they share a budget. `ready` has the indexes of those that were reported to have news.
     async fn read_within_budget(&mut self, ready: Vec<usize>) -> Result<(), Ended> {
         self.whole().await?;
-        // Only an attempt on one stream lets its guest sleep again.
+        // A woken guest goes back to sleep only after an attempt on its own stream, so make one for each that was
+        // ready.
         self.pop(ready).await
     }
 
@@ -303,12 +307,14 @@ impl Tries<'_, '_> {
         }
     }
 
+    /// Classifies the `answer` to an attempt, and notes when the next attempt is due at the latest.
     fn judge(&mut self, answer: Vec<u8>) -> Attempted {
         if let Some(Vain { request, again }) = Vain::read(&answer) {
             self.again = self.again.into_iter().chain(again).min();
             return Attempted::Empty { retry: request };
         }
-        // A request that has waited ignores keys of another type. A move may have failed for its destination.
+        // Once a request has waited, it ignores keys of another type. A move does not, as the error may be about its
+        // destination.
         let ignores_types = self.command.inspect.takes_from_first || self.command.flags.has(flag::READONLY);
         let is_wrong_type =
             answer.strip_prefix(b"-").is_some_and(|text| text.starts_with(error::WRONG_TYPE.text()));

@@ -39,8 +39,8 @@ pub(super) struct LocalAnswer {
     pub(super) conditions: Conditions,
 }
 
-/// Runs a part of a request of `connection`. The error says whether this node no longer serves the keys, or cannot tell whether
-/// the part has run before.
+/// Runs a part of a request of `connection`. It fails like a call to another node: if this node no longer serves the
+/// keys, or cannot tell whether the part has run before.
 pub(super) async fn run_here(
     worker: &Rc<Worker>,
     connection: &mut Client,
@@ -74,6 +74,7 @@ pub(super) async fn run_here(
         match flow {
             Flow::Reserved if in_flight.fetches.are_awaited() => in_flight.fetches.ended().await,
             Flow::Reserved => {
+                // Keep the horizon of the first attempt, so that later ordered transactions cannot starve this part.
                 in_flight.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
                 network::released(&worker.state).await;
             }

@@ -63,8 +63,8 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum capacity of the list of forwarded requests that a connection keeps between batches.
 const MAX_KEPT_REQUESTS: usize = 4;
-/// An answer of this size is sent from the memory in which it has arrived. A shorter one is copied, or a slow reader would keep a
-/// link's buffer of many times its size.
+/// An answer of at least this size is sent from the buffer in which it arrived. A shorter one is copied, or a slow
+/// reader would pin a link's buffer of many times its size.
 const MIN_SHARED_BYTES: usize = 256 << 10;
 
 /// The client's reply when a request was sent and no answer came.
@@ -112,7 +112,7 @@ fn ask_all(
     let links = worker.links.borrow();
     let mut followed = run::followed(&worker.state, requests);
     let nearby = nearby::for_batch(worker, requests);
-    let how = match count {
+    let sent_as = match count {
         1 => Sent::Alone,
         _ if size::may_repeat(&worker.state, requests) => Sent::InBatch,
         _ => Sent::InFixedBatch,
@@ -141,7 +141,8 @@ fn ask_all(
             let sent = match *link {
                 Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
-                    let (run, veto) = (Run { reads_copy: replica.is_some(), ..run }, size::veto(part, how));
+                    let run = Run { reads_copy: replica.is_some(), ..run };
+                    let veto = size::veto(part, sent_as);
                     send(worker, sender, request, part, run, known.is_some(), veto).ok()
                 }
                 _ => None,
@@ -202,8 +203,8 @@ fn keep_capacity(client: &mut Client, mut answered: Vec<Forwarded>) {
     }
 }
 
-/// Whether the deadline `until` has passed. It is false shortly after this process was paused, as the pause may have used up
-/// the time. A busy node is an excuse only if what the request needs `is_served`.
+/// Whether the deadline `until` has passed. It is false shortly after this process was paused, as the pause may have
+/// used up the time. A busy node extends the deadline only if the request's partitions have a node (`is_served`).
 pub(crate) fn is_overdue(worker: &Worker, until: Instant, is_served: bool) -> bool {
     let cluster = &worker.state.cluster;
     Instant::now() > until
@@ -253,6 +254,7 @@ fn proto(request: &Forwarded) -> Proto {
     if request.merge == Merge::Only { request.caller.proto } else { Proto::Resp2 }
 }
 
+/// The node that `part` goes to under `map`; `None` if its partition has no primary.
 fn node_of(map: &LocalMap, part: &Part) -> Option<NodeId> {
     match part.target {
         Target::Node(node) => Some(node),
@@ -262,6 +264,8 @@ fn node_of(map: &LocalMap, part: &Part) -> Option<NodeId> {
     }
 }
 
+/// Sends one `part`. It `follows` if an earlier part of its batch went to the same node, and must then not run unless
+/// that one did. `veto` checks the size of its answer.
 fn send(
     worker: &Worker,
     sender: &Sender,

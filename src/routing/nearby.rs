@@ -7,7 +7,8 @@ use crate::engine::place::forwarded::{Forwarded, Part, Target};
 use crate::state::cluster::nearby::Nearby;
 use crate::worker::Worker;
 
-/// The nearby replicas, if these `requests` may go to them. Beside a write, a read could overtake that or be overtaken.
+/// The nearby replicas, if all `requests` may go to them. If the batch has a write, its reads go to the primaries too,
+/// so that they keep their order.
 #[inline]
 pub(super) fn for_batch<'w>(worker: &'w Worker, requests: &[Forwarded]) -> Option<&'w Nearby> {
     worker.state.cluster.nearby.get().filter(|_| requests.iter().all(|request| request.may_read_copy))

@@ -24,7 +24,8 @@ pub(crate) fn of(worker: &Rc<Worker>) -> Net {
     Rc::new(Links(Rc::clone(worker)))
 }
 
-/// Answers a message that has come over the link of `sender`. A step whose replies would pile up there has to be tried again.
+/// Answers a message that has come over the link of `sender`. If a step has long replies and the link is backed up, the
+/// sender is told to try again later.
 pub(crate) async fn answer(worker: &Rc<Worker>, sender: &Sender, ask: Ask) -> Answer {
     let end = if let Ask::Step(step) = &ask { Some(step.end) } else { None };
     let answer = participant::answer(&of(worker), ask).await;
@@ -54,8 +55,8 @@ async fn is_cut_off(state: &State) {
     }
 }
 
-/// Asks [`Question::Next`]. Each blocked client keeps this future, so it watches neither the map nor the lease: the request does the
-/// first, and `connection/cut_off.rs` the second.
+/// Asks [`Question::Next`]. Each blocked client keeps this future, so it must be small, and watches neither the map nor
+/// the lease. The request watches the map, and `connection/cut_off.rs` the lease.
 fn ask_for_next(worker: &Rc<Worker>, node: NodeId, payload: Vec<u8>) -> Task<'_, Answer> {
     let sent = Box::pin(async move { link(worker, node).await?.try_request(kind::GUEST, &payload).ok() });
     Box::pin(async move {

@@ -59,7 +59,7 @@ enum Tried {
 enum Refused {
     /// This node does not know the request's user.
     User,
-    /// The peer cannot be told of invalidations yet.
+    /// The request's keys are to be tracked, but the peer cannot be told of invalidations yet.
     Unheard,
 }
 
@@ -75,10 +75,11 @@ impl Refused {
     }
 }
 
-/// Handles a message about a guest, which stays no longer than its link.
+/// Handles a message about a guest: a blocked client of the peer that waits in this node's queues. Guests are removed
+/// when their link ends.
 pub(crate) async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
     let (worker, ask) = (Rc::clone(&peer.borrow().worker), postcard::from_bytes(&payload));
-    // It would keep the link's buffer for as long as a script holds a partition.
+    // The payload would pin the link's buffer while this waits, which may be as long as a script holds a partition.
     drop(payload);
     match ask {
         Ok(Ask::Queue(asked)) if sender.closed().is_none() => {
@@ -99,6 +100,7 @@ pub(crate) struct Peer {
     worker: Rc<Worker>,
     /// The peer.
     node: NodeId,
+    /// The proxy client that runs the requests of all the peer's connections.
     client: Client,
     out: Output,
     parser: RequestParser,
@@ -106,30 +108,33 @@ pub(crate) struct Peer {
     relayed: Relayed,
     /// Requests that could not run yet.
     backlog: Backlog,
-    /// How far those of them have come that run in slices, by the number of their frame.
+    /// The progress of waiting requests that run in slices, by the id of their frame.
     progress: HashMap<u64, Box<Progress>>,
     /// What is fetched from upstream for them, by connection.
     fetches: HashMap<u64, Fetches>,
     /// The peer's connections whose script is running and has paused to let others run.
     running: HashSet<u64>,
     /// The connection whose last request took so long that its next one lets others run first.
-    barred: Option<u64>,
-    /// Whether requests have been slow lately or had long answers, so that further ones may have to line up (`worker/line.rs`).
+    must_yield: Option<u64>,
+    /// Whether recent requests were slow or had long answers. Only then does [`Peer::puts_off`] check whether a request
+    /// has to let others run first (`worker/line.rs`).
     is_strained: bool,
     /// Whether the last request could not run because a distributed transaction holds its keys, or because
     /// clients are paused.
     is_held_up: bool,
-    /// The bytes of the answers since somebody last set this to 0.
+    /// The bytes of the answers so far. `bundled.rs` resets it, and uses it to limit the work of one turn.
     answered_bytes: usize,
     /// Whether the clock has been read for the current batch of requests.
     is_begun: bool,
     /// The lease under which the answers of the current batch were read.
     lease: LeaseCheck,
-    /// The requests that they belong to.
+    /// The ids of the requests that the current batch has answered. Their answers are taken back if that lease has
+    /// lapsed.
     answered: Vec<u64>,
     /// The peer's connections with a refused request: requests sent after it are refused, too. Each has the
     /// value of `refusals` at that time.
     refused: HashMap<u64, usize>,
+    /// The number of refusals so far, by which old entries of `refused` are dropped.
     refusals: usize,
     /// The peer's requests in the queues of keys.
     guests: BTreeSet<WaitId>,
@@ -150,7 +155,7 @@ impl Peer {
             progress: HashMap::new(),
             fetches: HashMap::new(),
             running: HashSet::new(),
-            barred: None,
+            must_yield: None,
             is_strained: false,
             is_held_up: false,
             answered_bytes: 0,
@@ -188,7 +193,7 @@ impl Peer {
         }
     }
 
-    /// Runs the request `id`, which has these `bytes` and may have been `found` in them.
+    /// Runs the request `id`, which has these `bytes`. `found` has its arguments if they have been parsed ahead.
     #[inline]
     fn run(
         &mut self,
@@ -212,7 +217,7 @@ impl Peer {
             self.progress.insert(id, progress);
         }
         if std::mem::take(&mut self.client.pipeline.ends_batch) && tried == Tried::Done {
-            self.barred = Some(header.client);
+            self.must_yield = Some(header.client);
             self.is_strained = true;
         }
         tried
@@ -226,12 +231,13 @@ impl Peer {
             self.is_held_up = true;
             return true;
         }
-        let is_put_off = self.barred.take() == Some(header.client)
+        let is_put_off = self.must_yield.take() == Some(header.client)
             || (header.kind != Kind::Memcached && self.worker.puts_off(bytes));
         self.is_strained = is_put_off || engine::run::strain::is_break_due();
         is_put_off
     }
 
+    /// Runs a request, or its next slice if it runs in slices.
     fn run_slice(
         &mut self,
         this: &Rc<RefCell<Peer>>,
@@ -241,16 +247,15 @@ impl Peer {
         bytes: &[u8],
         found: Option<Next>,
     ) -> Tried {
-        let Some(requests) =
-            (if found.is_some() { Some(Vec::new()) } else { self.parse(header.kind, bytes) })
-        else {
+        let parsed = if found.is_some() { Some(Vec::new()) } else { self.parse(header.kind, bytes) };
+        let Some(requests) = parsed else {
             return self.refuse_unread(sender, id);
         };
         if self.is_behind_refused(header) {
             sender.refuse(id, NOT_BEFORE);
             return Tried::Done;
         }
-        if let Err(refused) = take_on(&self.worker.state, self.node, &mut self.client, header) {
+        if let Err(refused) = act_for_requester(&self.worker.state, self.node, &mut self.client, header) {
             self.note_refused(header.client);
             refused.answer(sender, id, &self.client.report);
             return Tried::Done;
@@ -258,7 +263,7 @@ impl Peer {
         self.client.request.relayed_bytes = self.relayed.begin(header.client, header.flags & FOLLOWS != 0);
         self.client.report.may_be_brief = true;
         self.out.proto = header.proto;
-        let begins = !std::mem::replace(&mut self.is_begun, true);
+        let is_first_of_batch = !std::mem::replace(&mut self.is_begun, true);
         self.lease.begin(&self.worker.state.cluster);
         match recall(&self.worker.state, &mut self.client, &mut self.out, header.again) {
             Ok(None) => {}
@@ -276,7 +281,7 @@ impl Peer {
             Kind::Transaction => here::run_all(context, true, &requests),
             Kind::Single => engine::call(context, args(), foreseen),
         };
-        if begins {
+        if is_first_of_batch {
             worker.buffers.borrow_mut().clock.sync();
         }
         let is_memcached = header.kind == Kind::Memcached;
@@ -292,7 +297,7 @@ impl Peer {
 
     /// Answers a request that has run for the present client.
     fn finish(&mut self, sender: &Sender, id: u64, asker: u64, flow: Flow) -> Tried {
-        // The lease is checked for when the data was read, however long the answer then waits: see `settle`.
+        // The lease must hold when the data is read, not when the answer leaves. `end_batch` checks it.
         if flow == Flow::Next && !self.client.is_refused() {
             self.lease.is_due = true;
             self.answered.push(id);
@@ -316,7 +321,8 @@ impl Peer {
 
     /// Records that a request of a connection was refused, or may have to run again for another reason.
     fn note_refused(&mut self, client: u64) {
-        // Nothing tells this node when one of these connections closes.
+        // How many refusals an entry outlasts at least. Entries must expire, as nothing tells this node when a
+        // connection closes.
         const KEPT: usize = 5000;
         self.refusals += 1;
         if self.refusals.is_multiple_of(KEPT) {
@@ -357,10 +363,13 @@ impl Peer {
         if let Poll::Ready((client, out, flow)) =
             running.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
-            (self.client, self.out) = (client, out);
+            self.client = client;
+            self.out = out;
             return self.finish(sender, id, asker, flow);
         }
-        let (worker, sender, lease_epoch) = (Rc::clone(&self.worker), sender.clone(), self.lease.epoch);
+        let worker = Rc::clone(&self.worker);
+        let sender = sender.clone();
+        let lease_epoch = self.lease.epoch;
         self.running.insert(asker);
         let this = Rc::downgrade(this);
         spawn_local(async move {
@@ -424,7 +433,12 @@ impl Peer {
 }
 
 /// Makes `client` act for the client that sent the request.
-fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHeader) -> Result<(), Refused> {
+fn act_for_requester(
+    state: &State,
+    node: NodeId,
+    client: &mut Client,
+    asked: &RequestHeader,
+) -> Result<(), Refused> {
     client.report.begin(asked.detail());
     client.db = (asked.db as usize).min(state.keyspace.max_databases() - 1);
     client.author = Author { node, client: asked.client };
@@ -434,8 +448,8 @@ fn take_on(state: &State, node: NodeId, client: &mut Client, asked: &RequestHead
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    let (RequestHeader { cover, known, attempt, holds, reads_copy, .. }, regions) =
-        (*asked, Some(asked.regions));
+    let RequestHeader { cover, known, attempt, holds, reads_copy, .. } = *asked;
+    let regions = Some(asked.regions);
     client.caller = client::Caller::Peer(client::Peer {
         cover,
         known,
@@ -463,7 +477,8 @@ fn reply(sender: &Sender, id: u64, answer: &[u8], report: &Report) {
     });
 }
 
-/// Sends the answer to a request that ran for `client`, or has it `held`.
+/// Sends the answer or refusal for a request that ran for `client`. An answer that has to wait for replicas or the log
+/// is added to `held` if it is short, and otherwise gets a task of its own.
 fn conclude(
     worker: &Rc<Worker>,
     sender: &Sender,

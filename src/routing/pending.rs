@@ -86,9 +86,11 @@ impl<'a> PendingRequest<'a> {
             return Box::pin(self.block(part)).await;
         }
         let mut answers = self.resolve_all(&request.parts, asked, None).await;
-        for (part, answer) in request.parts.iter().zip(&mut answers).filter(|_| request.begins_watch()) {
-            if upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(answer).count()) {
-                *answer = Box::pin(self.resolve_each(part)).await;
+        if request.begins_watch() {
+            for (part, answer) in request.parts.iter().zip(&mut answers) {
+                if upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(answer).count()) {
+                    *answer = Box::pin(self.resolve_each(part)).await;
+                }
             }
         }
         if let Merge::Scan(_) = request.merge {
@@ -139,9 +141,11 @@ impl<'a> PendingRequest<'a> {
         asked: &mut [Option<Asked>],
         recalled: Option<Run>,
     ) -> Vec<Vec<u8>> {
-        let (mut answers, mut resender) = (Vec::with_capacity(parts.len()), Resender::default());
+        let mut answers = Vec::with_capacity(parts.len());
+        let mut resender = Resender::default();
         for (at, part) in parts.iter().enumerate() {
-            let (own, before) = (asked[at].take(), self.lone_answers);
+            let own = asked[at].take();
+            let lone_answers_before = self.lone_answers;
             answers.push(match recalled {
                 Some(run) => {
                     Box::pin(self.resolve_run(part, own.as_ref().map_or(run, |own| own.run), own)).await
@@ -152,7 +156,7 @@ impl<'a> PendingRequest<'a> {
             if recalled.is_some() && answers[at] == UNKNOWN {
                 break;
             }
-            if self.lone_answers > before && at + 1 < parts.len() {
+            if self.lone_answers > lone_answers_before && at + 1 < parts.len() {
                 let previous = Slot { request: self.request, part, later: self.later, recalled };
                 Box::pin(resender.send_parts(
                     self.worker,

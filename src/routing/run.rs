@@ -24,8 +24,9 @@ pub(super) struct Run {
     pub(super) began: Instant,
     /// The version of the map before the first attempt that may have run.
     pub(super) version: u64,
-    /// When the members may have dropped its record, by a clock that also runs while the machine is suspended. They keep it for as long as
-    /// a member waits, but take a silent gateway for dead.
+    /// The time from which the members may have dropped its record, by a clock that also runs while the machine is
+    /// suspended. Only a gateway has such a limit: members keep records for as long as a member waits, but assume that
+    /// a silent gateway is dead.
     pub(super) kept_until_ns: u64,
     /// Whether the attempt goes to a replica: see `nearby.rs`.
     pub(super) reads_copy: bool,
@@ -78,7 +79,8 @@ impl Numbers {
         began: Instant,
         version: u64,
     ) -> Run {
-        let (mut attempt, mut kept_until_ns) = (Attempt { is_followed, ..Attempt::default() }, u64::MAX);
+        let mut attempt = Attempt { is_followed, ..Attempt::default() };
+        let mut kept_until_ns = u64::MAX;
         if part.is_recorded || is_followed {
             let cluster = &self.worker.state.cluster;
             if cluster.is_gateway() {

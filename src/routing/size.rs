@@ -35,8 +35,9 @@ fn is_memcached(request: &Forwarded) -> bool {
     request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
-/// Whether the reads among `requests` that are sent together could be repeated. A cache without replicas neither records
-/// them nor holds later changes back.
+/// Whether the reads among `requests` that are sent together could be repeated. They cannot if a change follows in a
+/// cache without replicas: such a cache neither records reads nor delays later changes, so a repeated read might see
+/// it.
 #[inline]
 pub(super) fn may_repeat(state: &State, requests: &[Forwarded]) -> bool {
     let unreplicated = state.caches.unreplicated();
@@ -45,7 +46,8 @@ pub(super) fn may_repeat(state: &State, requests: &[Forwarded]) -> bool {
         || !requests.iter().skip(1).flat_map(|request| &request.parts).any(part_changes)
 }
 
-/// Gives up the answers to the `later` reads, whose parts were `asked` behind one that has run again. They may be older than its answer.
+/// Discards the answers to the `later` reads, so that they run again. An earlier read has been repeated, and they must
+/// not show an older state than it does.
 #[cold]
 pub(super) fn repeat_later_reads(state: &State, later: &[Forwarded], asked: &mut [Option<Asked>]) {
     if !may_repeat(state, later) {
@@ -104,11 +106,11 @@ pub(super) fn veto(part: &Part, sent: Sent) -> Option<Veto> {
         }
         (Remedy::Repeat, Sent::InBatch) => |bytes| put_off(bytes).or_else(|| refuse_read(bytes)),
         (Remedy::Repeat | Remedy::Refuse, _) => refuse_read,
-        // It takes as much memory in its record, so it is left there only as a last resort.
+        // The answer takes as much memory in its record as here, so it is dropped only as a last resort.
         (Remedy::Recall, Sent::Alone) => |bytes| drop_large_if(bytes, memory::is_overdrawn),
         (Remedy::Recall, Sent::InBatch) => put_off,
         (Remedy::Recall, Sent::InFixedBatch) => |bytes| refuse_write(bytes).map(|_| dropped(bytes)),
-        // It may use most of the reserve.
+        // The answer cannot be got back, so it may use most of the memory reserve.
         (Remedy::Impossible, Sent::InBatch | Sent::InFixedBatch) => refuse_write,
         (Remedy::Recall, Sent::Retried) | (Remedy::Impossible, Sent::Alone | Sent::Retried) => return None,
     })
@@ -142,7 +144,7 @@ impl PendingRequest<'_> {
     /// batches would fill the memory.
     pub(super) async fn await_memory(&mut self, bytes: usize) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
-        // Having been admitted for less is no right to more.
+        // A request that holds too little memory gives it up, and queues for the whole amount like any other.
         if request.account.held() < bytes {
             request.account.hold(0);
         }
@@ -165,7 +167,7 @@ fn refuse_write(bytes: usize) -> Option<CallError> {
 }
 
 fn refuse_unless(bytes: usize, fits: impl FnOnce() -> bool) -> Option<CallError> {
-    // A node that is full of keys, and not of waiting answers, goes on answering.
+    // Refuse only if waiting answers take much memory. A node that is merely full of keys goes on answering.
     let adds_to_pile = bytes > MAX_SHORT_BYTES && memory::bytes_aside() > memory::ALWAYS_ALLOWED;
     (adds_to_pile && !fits()).then(|| CallError::Refused(NO_ROOM.into()))
 }

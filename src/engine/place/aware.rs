@@ -1,5 +1,5 @@
-//! Gathers what connections show of being cluster-aware, and says which requests cover only this node's share of the keys.
-//! `state/cluster/aware.rs` has the rules.
+//! Collects evidence that connections belong to cluster-aware clients, and decides which requests cover only this
+//! node's share of the keys. `state/cluster/aware.rs` has the rules.
 
 use super::redirect::redirects;
 use crate::cluster::metadata::{Metadata, NodeId};
@@ -18,19 +18,21 @@ use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering::Relaxed;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Only a connection's first requests are sampled: later ones cost nothing, and its map may be outdated by then.
+/// Only a connection's first requests are sampled. That keeps later ones cheap, and the client's map of slots may be
+/// outdated by then.
 const SAMPLED_REQUESTS: u32 = 256;
-/// So many of its requests for other nodes' slots are noted at once, and not only with the next tally.
+/// How many of a connection's requests for other nodes' slots are recorded at once, instead of with the next tally.
 const NOTED_MISSES: u32 = 3;
 /// The most commands that Redisson sends before the PING that ends its greeting.
 const GREETING_COMMANDS: u64 = 6;
-/// These libraries connect to all their seeds up to so long before they ask one for the slots.
+/// Libraries that connect to all their seed nodes before they ask one for the slots.
 const EAGER_LIBRARIES: [&[u8]; 2] = [b"Glide", b"rueidis"];
+/// How long before that request their connections may have been opened.
 const LEAD_MS: i64 = 1000;
-/// The name of the connections on which Lettuce's cluster client asks.
+/// The client name of the connections on which Lettuce's cluster client asks for the slots.
 const LETTUCE_REFRESH: &[u8] = b"lettuce#ClusterTopologyRefresh";
 
-/// The log names so many addresses at most whose clients were guessed to be cluster-aware.
+/// Maximum number of client addresses for which [`warn_of_guess`] logs a warning.
 const MAX_WARNED_ADDRESSES: usize = 10_000;
 
 /// How a client has asked for the slots.
@@ -79,7 +81,8 @@ fn sample(state: &State, client: &ClientShared, command: &Command, args: Args) {
     }
 }
 
-/// Notes a request that a cluster-aware client could have sent.
+/// Notes a request that a cluster-aware client could have sent. If it is the connection's first, this checks whether
+/// the node expects such a connection, because a client has asked for the slots.
 fn note_use(state: &State, client: &ClientShared) {
     if client.sampled.load(Relaxed) == 0
         && !client.has_flag(client_flag::EXPECTED)
@@ -115,9 +118,10 @@ pub(crate) fn note_ping(state: &State, client: &mut Client) {
     if let Some(report) = report {
         tell_before_reply(client, report);
     }
-    client.shared.set_flag(client_flag::HEARS_SHARE, judge(state)(&connection));
+    client.shared.set_flag(client_flag::HEARS_SHARE, recogniser(state)(&connection));
 }
 
+/// Makes the client's reply wait until the other nodes have the `report`.
 fn tell_before_reply(client: &mut Client, report: Report) {
     client.request.other_clients.get_or_insert_default().asking = Some(report);
     client.pipeline.ends_batch = true;
@@ -153,11 +157,11 @@ pub(crate) fn is_recognised(state: &State, client: &Client) -> bool {
     note_use(state, &client.shared);
     let map = state.cluster.map();
     let Some(connection) = evidence(&client.shared, &map, state.cluster.me()) else { return false };
-    judge(state)(&connection)
+    recogniser(state)(&connection)
 }
 
-/// Tells which connections are recognised at present.
-fn judge(state: &State) -> impl Fn(&Evidence) -> bool {
+/// Returns a test for whether a connection counts as cluster-aware at present.
+fn recogniser(state: &State) -> impl Fn(&Evidence) -> bool {
     let (primaries, now_ms) = (primaries(&state.cluster.map()), unix_ms());
     let has_share = is_on(state) && primaries.contains(&state.cluster.me());
     move |connection| {
@@ -171,7 +175,8 @@ pub(super) fn is_for_share(state: &State, client: &Client, command: &Command, ar
     if !is_recognised(state, client) || !state.cluster.has_lease() {
         return false;
     }
-    // A scan of the whole cluster stays one, on whichever connection it goes on.
+    // A SCAN covers only this node's share if it begins now, or if its cursor says that it did so before. A scan of the
+    // whole cluster must stay one, even if it continues on a recognised connection.
     let is_for_share = command.spread != Spread::Cursor
         || scan::cursor(&args[1])
             .is_ok_and(|cursor| cursor == 0 || cursor & !scan::POSITION == share_mark(state));
@@ -195,8 +200,8 @@ fn warn_of_guess(state: &State, client: &ClientShared, command: &Command) {
     }
 }
 
-/// The upper bits of a cursor over this node's share. They change with the share, and a scan of the whole cluster takes
-/// them for outdated. So a scan that cannot go on as it began starts again over all keys.
+/// The upper bits of a cursor over this node's share. They change when the share does, and a scan of the whole cluster
+/// treats them as outdated. So a scan that cannot continue over the same share restarts over all keys.
 pub(crate) fn share_mark(state: &State) -> u64 {
     let moves = state.keyspace.moves(0);
     let led: Vec<u8> = (0..=u8::MAX).filter(|partition| state.cluster.leads(*partition)).collect();
@@ -208,13 +213,14 @@ pub(crate) fn count(state: &State) -> usize {
     if !may_have_any(state) {
         return 0;
     }
-    connections(state).into_iter().filter(judge(state)).count()
+    connections(state).into_iter().filter(recogniser(state)).count()
 }
 
-/// Marks the connections that hear only the key events of this node's share; returns whether there are any. Only Redisson, which has
-/// no name, is known to subscribe at every primary. Others do so at one, and would miss events.
+/// Marks the connections that get only the key events of this node's share; returns whether there are any. Only
+/// Redisson, which sends no library name, is known to subscribe at every primary. Other clients subscribe at one node,
+/// and would miss events.
 pub(crate) fn mark_listeners(state: &State) -> bool {
-    let (map, me, is_recognised) = (state.cluster.map(), state.cluster.me(), judge(state));
+    let (map, me, is_recognised) = (state.cluster.map(), state.cluster.me(), recogniser(state));
     let mut has_any = false;
     for client in state.clients.all().iter().filter(|client| client.has_flag(client_flag::GREETS_WITH_PING)) {
         let hears_share =
@@ -236,6 +242,7 @@ pub(crate) fn connections(state: &State) -> Vec<Evidence> {
     state.clients.all().iter().filter_map(|client| evidence(client, &map, me)).collect()
 }
 
+/// What a connection has shown of its client; `None` if it cannot be that of a cluster-aware one.
 fn evidence(client: &ClientShared, map: &Metadata, me: NodeId) -> Option<Evidence> {
     let labels = client.labels.lock();
     let is_named = !labels.lib_name.is_empty();

@@ -15,7 +15,7 @@ use crate::script::{Argument, eval};
 use crate::state::State;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
-/// A longer script is not compiled only to find this out.
+/// A longer script counts as not confined, as compiling it just for this check would cost too much.
 const MAX_SOURCE_BYTES: usize = 64 << 10;
 
 /// The calls of scripts and functions in a `request`.
@@ -55,21 +55,25 @@ fn uses_only_declared_keys(state: &State, call: &[Argument]) -> bool {
         return false;
     }
     let Some(command) = table::find_any_count(args).map(|row| row.command) else { return false };
-    // A list of unknown length may make the call too long, and the command runs only if it is not.
+    // A list of unknown length, as from `unpack`, may seem to exceed a fixed arity. Ignore the excess: a call that is
+    // really too long fails without using any key.
     let args = args.first(usize::try_from(command.arity).map_or(args.len(), |arity| arity.min(args.len())));
     if table::find(args).is_err() {
         return false;
     }
     if command.keys.is_empty() {
-        // PING, PUBLISH and TIME. The arguments of others may name a database or a key.
+        // Allow commands such as PING, PUBLISH and TIME. The arguments of other keyless ones may name a database or a
+        // key.
         return is_keyless(command)
             && (command.is(Fact::Anywhere) || command.flags.has(flag::SIGNAL) || call.len() == 1);
     }
     let has_declared_keys = |spec: &KeySpec| {
-        // The places of other keys depend on the values of arguments.
-        let mut holds = matches!((spec.begin, spec.find), (Begin::Index(_), Find::Range { limit: 0, .. }));
-        spec.visit(args, &mut |at| holds &= call.get(at) == Some(&Argument::Key));
-        holds
+        // Only fixed ranges can be checked. With other specs, the positions of the keys depend on the values of
+        // arguments.
+        let mut are_declared =
+            matches!((spec.begin, spec.find), (Begin::Index(_), Find::Range { limit: 0, .. }));
+        spec.visit(args, &mut |at| are_declared &= call.get(at) == Some(&Argument::Key));
+        are_declared
     };
     command.databases == Databases::None
         && !has_unnamed_keys(command, args)

@@ -17,7 +17,7 @@ pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<
         || command.may_change()
         || command.flags.has(flag::BLOCKING)
         || command.is(Fact::NeedsPrimary)
-        // Clients that spread their reads take a cursor from one node to the next.
+        // A cursor is valid only for one copy, and a client that spreads its reads may take it to another node.
         || command.is(Fact::ScansKey)
         // EXEC compares with what the primary had at WATCH, so the reads in between must not be older.
         || command.is(Fact::Watches)
@@ -32,12 +32,11 @@ pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<
     }
     let (map, me) = (context.state.cluster.local_map(), context.state.cluster.me());
     held.iter().all(|(number, partition)| {
-        partition.replication.as_ref().filter(|_| !partition.is_reserved()).is_some_and(|own| {
-            match own.role {
+        !partition.is_reserved()
+            && partition.replication.as_ref().is_some_and(|own| match own.role {
                 Role::Primary => true,
                 Role::Replica => own.is_whole && map.partitions[usize::from(*number)].in_sync.contains(&me),
                 Role::Promoting | Role::Demoting | Role::None => false,
-            }
-        })
+            })
     })
 }

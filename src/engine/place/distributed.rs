@@ -87,7 +87,7 @@ impl Distributed {
 
     /// The fingerprint of the script that a request runs, if any.
     pub(crate) fn called(row: &Row, args: Args) -> Option<u64> {
-        args.get(1).filter(|_| runs_script(row.command)).map(Scripts::fingerprint)
+        if runs_script(row.command) { args.get(1).map(Scripts::fingerprint) } else { None }
     }
 
     /// Whether it depends on watched keys.

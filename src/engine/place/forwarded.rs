@@ -17,18 +17,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many bytes of answers a connection may wait for at once, judging by earlier ones.
+/// Maximum size of the answers that a connection waits for at once, estimated from earlier answers.
 const MAX_ASKED_BYTES: usize = 16 << 20;
 
 /// From this mean size on, the answers of a batch are [long](Pipeline::has_long_answers).
 const LONG_ANSWER_BYTES: usize = 16 << 10;
 
-/// How many copies of requests a thread keeps the memory of, and up to which size.
+/// Maximum number of request buffers that a thread keeps for reuse.
 const MAX_SPARES: usize = 1024;
+/// Maximum size of such a buffer.
 const MAX_SPARE_BYTES: usize = 2 << 10;
 
 thread_local! {
-    /// The memory of requests that were answered, for the next ones.
+    /// Buffers of answered requests, for reuse by [`copy`].
     static SPARES: RefCell<Vec<OwnedArgs>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -61,12 +62,12 @@ pub(crate) fn recycle(answered: &mut [Forwarded]) {
 
 /// The requests of a connection's batch that are answered elsewhere.
 pub struct Pipeline {
-    /// Those for other nodes, in the order of their replies.
+    /// The requests for other nodes, in the order of their replies.
     pub forwarded: Vec<Forwarded>,
     /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
     /// different ways to one key.
     pub(crate) routed_under: u64,
-    /// The same for the sharding.
+    /// The sharding before the first of them was routed.
     pub(crate) sharding: Sharding,
     /// The partitions that they go to.
     targets: PartitionSet,
@@ -76,13 +77,14 @@ pub struct Pipeline {
     pub has_local_part: bool,
     /// Whether requests after the last one must wait for its answer.
     pub ends_batch: bool,
-    /// Those for upstream servers, whose replies follow.
+    /// The requests for upstream servers, in proxy mode. Their replies follow those of the forwarded requests.
     pub(crate) proxied: Option<Box<Proxied>>,
-    /// Whether those have described themselves for the request that runs next.
+    /// Whether the upstream servers have already been asked for the description that the next request needs.
     pub(crate) is_described: bool,
-    /// The mean size of the answers to earlier ones, in bytes.
+    /// The expected size of an answer in bytes, estimated from earlier batches.
     pub answer_bytes: usize,
-    /// Whether the answers of the last batch were so long that their records cost more than a round trip.
+    /// Whether the answers of the last batch were so long that recording them for retries costs more than a round trip.
+    /// Changes then wait for earlier reads of their keys instead (`waves.rs`).
     pub(crate) has_long_answers: bool,
 }
 
@@ -108,7 +110,9 @@ impl Pipeline {
     /// Takes the forwarded requests, to have them answered.
     #[inline]
     pub(crate) fn take(&mut self) -> Vec<Forwarded> {
-        (self.has_local_part, self.targets, self.waves) = Default::default();
+        self.has_local_part = false;
+        self.targets = PartitionSet::default();
+        self.waves = Waves::default();
         std::mem::take(&mut self.forwarded)
     }
 
@@ -117,7 +121,8 @@ impl Pipeline {
     pub(crate) fn push(&mut self, request: Forwarded) -> &mut Forwarded {
         let request = self.forwarded.push_mut(request);
         match *request.parts {
-            // A transaction that is not recorded has further partitions.
+            // A transaction is recorded only if it has one partition. Otherwise its target is just the first of
+            // several.
             [Part { target: Target::Partition(only), form, is_recorded, .. }]
                 if form != Form::Transaction || is_recorded =>
             {
@@ -137,29 +142,31 @@ impl Pipeline {
         !self.forwarded.is_empty() && (self.targets.contains(partition) || !self.waves.are_simple())
     }
 
-    /// Puts the last request into this `wave`. Later requests wait for it only as far as `waves.rs` says, so it does not change
-    /// whether the pipeline `had_local_part`.
+    /// Moves the request that was just pushed into this `wave`, and restores `has_local_part` to its value before the
+    /// push. A deferred request for this node need not hold up all later ones, as `waves.rs` orders them.
     pub(super) fn defer_last(&mut self, wave: u16, had_local_part: bool) {
         debug_assert!(wave > 0 || had_local_part, "lanes do not cover the first wave");
+        debug_assert!(wave <= self.waves.last, "no request is in a wave after the last");
         self.forwarded.last_mut().expect("it has been pushed").wave = wave;
         self.has_local_part = had_local_part;
     }
 
-    /// Whether requests for this node are forwarded too, behind its part of an MGET or the like. Waiting for that part
-    /// would take a round trip each time.
+    /// Whether requests for this node's keys are forwarded too, to queue behind its pending part of an MGET or the
+    /// like. Otherwise each would end the batch to wait for that part, which takes a round trip.
     pub(crate) fn queues_own(&self) -> bool {
         self.has_local_part && self.waves.has_wide
     }
 
-    /// Notes that `count` answers had so many `bytes`, as the next ones are likely to be as long.
+    /// Updates the expected size of answers, after a batch whose `count` answers had `bytes` in total.
     pub(crate) fn note_sizes(&mut self, bytes: usize, count: usize) {
         let mean = bytes / count.max(1);
-        // Many short answers say more than a few.
+        // The estimate falls gradually, and faster after a large batch, which is the better sample.
         let earlier = if count < 16 { self.answer_bytes / 2 } else { self.answer_bytes / 8 };
-        (self.answer_bytes, self.has_long_answers) = (mean.max(earlier).max(64), mean >= LONG_ANSWER_BYTES);
+        self.answer_bytes = mean.max(earlier).max(64);
+        self.has_long_answers = mean >= LONG_ANSWER_BYTES;
     }
 
-    /// For how long the client has asked to be blocked elsewhere, if it has. No request follows such a one.
+    /// The timeout of the request that may block at another node or server, if any. It is always the last of its batch.
     pub(crate) fn longest_wait(&self) -> Option<Duration> {
         let (row, args) = if let Some(proxied) = self.proxied.as_ref().filter(|proxied| proxied.may_block()) {
             (proxied.requests[0].form.row()?, proxied.args(&proxied.requests[0]))
@@ -170,7 +177,7 @@ impl Pipeline {
         row.command.inspect.longest_wait(args)
     }
 
-    /// Whether the answers to so many `requests` are likely to take all the memory that they may.
+    /// Whether the answers to this number of `requests` are expected to exceed [`MAX_ASKED_BYTES`].
     pub(super) fn is_filled_by(&self, requests: usize) -> bool {
         requests * self.answer_bytes > MAX_ASKED_BYTES
     }
@@ -203,7 +210,7 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
-    /// Whether all that it may need has a node to answer under `map`. A distributed request may need any partition.
+    /// Whether every partition that it may need has a node under `map`. A distributed request may need any partition.
     pub(crate) fn is_served(&self, map: &LocalMap) -> bool {
         map.is_all_served()
             || !self.parts.is_empty() && self.parts.iter().all(|part| part.target.is_served(map))

@@ -24,8 +24,8 @@ use crate::store::entry::{Entry, Mark};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
-/// What keeps a command that only reads at the primary.
-const OF_PRIMARY: [Fact; 6] = [
+/// A command with any of these facts runs at the primary, even if it only reads.
+const PRIMARY_ONLY_FACTS: [Fact; 6] = [
     Fact::NeedsPrimary,
     Fact::ChangesReadKeys,
     Fact::Introspects,
@@ -34,7 +34,7 @@ const OF_PRIMARY: [Fact; 6] = [
     Fact::Dumps,
 ];
 
-/// More than the members' times differ.
+/// A key that expires within this time is read at the primary. It exceeds the difference between the members' clocks.
 const CLOCK_MARGIN_MS: i64 = 100;
 
 /// What a read of memcached shows of its item.
@@ -70,8 +70,10 @@ pub(super) fn is_atomic_read(context: &RequestContext, command: &Command, args: 
         && context.state.cluster.read_leases.may_have_readers(context.client.db)
 }
 
-/// Whether a read of the `held` partitions might see a write in one of them that replicas' readers do not see yet, and miss a later one in
-/// another. It then has to keep its keys locked until the first has arrived, as only a distributed transaction can.
+/// Whether an atomic read of the `held` partitions might see a write that has not reached all replicas yet. A client
+/// could then read a later write at one replica and miss this one at another, so two readers would disagree on their
+/// order. The read has to keep its keys locked until the write has arrived, which only a distributed transaction can
+/// do.
 #[inline]
 pub(super) fn sees_uncommitted(state: &State, held: &Held) -> bool {
     held.len() > 1 && state.cluster.read_leases.are_granted() && {
@@ -81,6 +83,7 @@ pub(super) fn sees_uncommitted(state: &State, held: &Held) -> bool {
     }
 }
 
+/// Whether this node may answer `all` these commands from the `held` partitions.
 fn may_run_all<'a>(
     context: &RequestContext,
     mut all: impl Iterator<Item = (&'a Command, Args<'a>)> + Clone,
@@ -104,17 +107,18 @@ pub(crate) fn may_call(keys: &Keys, command: &Command, args: Args) -> bool {
 /// Whether this node may answer a `read` of memcached from the `held` partition.
 pub(crate) fn may_read_item(context: &RequestContext, key: &[u8], read: ItemRead, held: &Held) -> bool {
     // The primary chooses which reader refreshes an item.
-    let suits = |item: &Entry| {
+    let accepts = |item: &Entry| {
         (read == ItemRead::Value || item.cas() != 0)
             && !item.is_marked(Mark::Stale)
             && !item.is_marked(Mark::Won)
     };
     has_copies(context, held)
         && has_leases(context, held)
-        && is_clean(context.state, context.client.db, key, &held[0].1, context.clock.unix_ms, suits)
+        && is_clean(context.state, context.client.db, key, &held[0].1, context.clock.unix_ms, accepts)
 }
 
-/// Whether a request that tells how `key` was used has to wait: its primary has yet to hear of a read of it here.
+/// Whether a request that reports the use of `key`, such as OBJECT IDLETIME, has to wait. It must if this replica has
+/// read the key, and has not told the primary yet. That report is then sent early.
 pub(crate) fn awaits_report(context: &RequestContext, key: &[u8], partition: &Partition) -> bool {
     let (cluster, db) = (&context.state.cluster, context.client.db);
     let waits = lease_of(partition).is_some_and(|lease| {
@@ -158,7 +162,7 @@ fn only_reads(state: &State, command: &Command, args: Args) -> bool {
         && !command.may_change()
         && !command.keys.is_empty()
         && !command.needs_attempts(args)
-        && !OF_PRIMARY.into_iter().any(|fact| command.is(fact))
+        && !PRIMARY_ONLY_FACTS.into_iter().any(|fact| command.is(fact))
         && !has_unnamed_keys(command, args)
 }
 
@@ -215,6 +219,7 @@ fn has_leases(context: &RequestContext, held: &Held) -> bool {
         })
 }
 
+/// Whether every key of a request [is clean](is_clean).
 #[inline]
 fn are_clean(state: &State, db: usize, command: &Command, args: Args, held: &Held, now_ms: i64) -> bool {
     let mut are_all = true;
@@ -231,7 +236,8 @@ fn are_clean(state: &State, db: usize, command: &Command, args: Args, held: &Hel
     fits && are_all
 }
 
-/// Whether `key` is committed as `partition` has it, and a read would leave it so. If it exists, it must also be one that `suits`.
+/// Whether a replica may answer a read of `key`: its state in `partition` is committed, and the primary would not
+/// change it on a read. If the key exists, `accepts` must also be true for its entry.
 #[inline]
 fn is_clean(
     state: &State,
@@ -239,7 +245,7 @@ fn is_clean(
     key: &[u8],
     partition: &Partition,
     now_ms: i64,
-    suits: impl Fn(&Entry) -> bool,
+    accepts: impl Fn(&Entry) -> bool,
 ) -> bool {
     let (h, table) = (hash(key), &partition.dbs[db]);
     let is_locked = partition.ledger().is_some_and(|ledger| {
@@ -250,7 +256,8 @@ fn is_clean(
         state.cluster.read_leases.haste.ring();
         return false;
     }
-    // Such a client may cache what any of its connections reads.
+    // A client that tracks this prefix by broadcast may cache what any of its connections reads, and its invalidation
+    // may arrive before this replica has the write.
     if state.tracking.is_broadcast(key) {
         return false;
     }
@@ -258,7 +265,7 @@ fn is_clean(
         // The primary chooses which reader of a stale value refills it.
         return !table.has_stale(h, key);
     };
-    // Only the primary's clock ends a lifetime.
+    // Only the primary decides that a key has expired, or renews a sliding TTL.
     let is_due = entry
         .expires_at()
         .into_iter()
@@ -267,5 +274,5 @@ fn is_clean(
     let slides = state.caches.named() & bit(db) != 0
         && state.caches.rules(db).renewal(entry.expires_at(), now_ms).is_some()
         && state.caches.rules_for(db, key).sliding;
-    !is_due && !slides && suits(entry)
+    !is_due && !slides && accepts(entry)
 }

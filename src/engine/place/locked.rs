@@ -1,7 +1,8 @@
-//! When a request that runs here as it is may use keys beside distributed transactions.
+//! Decides whether a request that runs in place may use its keys while distributed transactions are under way.
 //!
-//! It waits for their locks, and for the ordered ones that may have run elsewhere. On a busy key there are always some of those. So a
-//! request on one key waits only for those that were within the horizon when it arrived (`state/transaction/order.rs`). One that must see
+//! The request waits for their locks, and for ordered transactions that may already have run at other nodes. A hot key
+//! always has some of those, so waiting until there are none could take forever. A request on one key therefore waits
+//! only for those that were within the horizon when it arrived (`state/transaction/order.rs`). A request that must see
 //! several keys at one instant cannot do that, and becomes a distributed transaction itself.
 
 use crate::engine::client::Client;
@@ -33,11 +34,11 @@ pub(crate) enum Passage {
 /// How a request deals with ordered transactions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Manner {
-    /// It passes those that came after it.
+    /// It waits only for those that were within the horizon when it arrived.
     KeyByKey,
-    /// It joins them.
+    /// It becomes a distributed transaction, and is ordered among them.
     Atomic,
-    /// It keeps new ones away until there are none.
+    /// It holds new ones back, and waits until the present ones have ended.
     Draining,
 }
 
@@ -47,7 +48,7 @@ pub(crate) fn may_be_locked(held: &Held<'_>) -> bool {
     held.iter().any(|(_, partition)| partition.ledger().is_some())
 }
 
-/// What a command or script has to do whose partitions are `held`.
+/// What a command or script has to do. Its partitions are `held`.
 #[inline(never)]
 pub(super) fn of_command(
     state: &State,
@@ -95,12 +96,14 @@ pub(super) fn of_transaction(
     queue: &[(&Row, OwnedArgs)],
     held: &Held<'_>,
 ) -> Passage {
-    let (mut all, mut db) = (Uses::new(), client.db);
+    let mut all = Uses::new();
+    let mut db = client.db;
     for (row, args) in queue {
         all.extend(declared(state, db, row.command, args.as_args(), held));
         if let Some(next) = selected(state, row.command, args.as_args()) {
             db = next;
-            // The user may have lost the right to select it, and would stay in another database.
+            // SELECT fails if the user has lost the right to that database. The later commands would then use other
+            // keys than these, so assume that they use whole partitions.
             if !client.is_free() {
                 all.extend(held.iter().map(|(number, _)| Use::whole(*number)));
             }
@@ -123,7 +126,8 @@ pub(crate) fn admits_item(
     mode: Mode,
     held: &Held<'_>,
 ) -> bool {
-    let (db, all) = (client.db, [Use::of(held[0].0, client.db, key, mode)]);
+    let db = client.db;
+    let all = [Use::of(held[0].0, db, key, mode)];
     pass(state, client, &all, Manner::KeyByKey, held, || is_expired(state, db, key, held)) == Passage::Run
 }
 
@@ -140,7 +144,8 @@ pub(crate) fn admits_scripted(
     worst_within(&all, held, &mut client.conditions.waits, || state.cluster.horizon()) <= Clash::Unconfirmed
 }
 
-/// What a blocked request in database `db` meets when one of its keys is ready. Adds what its reply would wait for.
+/// The greatest obstacle to a blocked request in database `db`, when one of its keys is ready. Adds to `waits` what its
+/// reply would have to wait for.
 #[inline(never)]
 pub(crate) fn of_waiter(
     state: &State,
@@ -152,16 +157,19 @@ pub(crate) fn of_waiter(
     waits: &mut Waits,
 ) -> Clash {
     let all = declared(state, db, command, args, held);
-    // It has come before all ordered transactions that are still to run. But those that have taken effect may decide which key it pops.
-    let deciding = if is_one_key(&all) {
+    // The request arrived before all ordered transactions that have yet to run, so it need not wait for them on the key
+    // that it pops. But one that has taken effect elsewhere may fill an earlier key, and so change which key that is.
+    // The keys on which the choice depends are therefore checked against the horizon.
+    let deciding_count = if is_one_key(&all) {
         0
     } else if command.inspect.takes_from_first {
-        missing_first(state, db, command, args, held, |entry| !entry.is_expired(now_ms)).min(all.len())
+        count_leading_missing(state, db, command, args, held, |entry| !entry.is_expired(now_ms))
+            .min(all.len())
     } else {
         all.len()
     };
-    let (first, others) = all.split_at(deciding);
-    let clash = worst_within(first, held, waits, || state.cluster.horizon()).max(worst(
+    let (deciding, others) = all.split_at(deciding_count);
+    let clash = worst_within(deciding, held, waits, || state.cluster.horizon()).max(worst(
         others,
         held,
         Place::default(),
@@ -175,8 +183,8 @@ pub(crate) fn of_waiter(
     clash
 }
 
-/// Whether a request that visits `partition` may use all its keys in this `mode` now. It sees a transaction in some partitions earlier than
-/// in others anyway.
+/// Whether a request that goes through the partitions one by one, such as SCAN, may use all keys of `partition` in this
+/// `mode` now. It is not atomic, so it may see a transaction in some partitions and not in others.
 pub(crate) fn admits_visit(state: &State, partition: &Partition, mode: Mode) -> bool {
     let waits = partition.is_changing() || (mode == Mode::Write && partition.is_reserved());
     if waits {
@@ -190,9 +198,10 @@ pub(crate) fn admits_visit(state: &State, partition: &Partition, mode: Mode) -> 
 /// The keys that a request uses in its `held` partitions.
 fn declared(state: &State, db: usize, command: &Command, args: Args, held: &Held<'_>) -> Uses {
     let mut all = uses(state, &state.keyspace.sharding(), db, command, args);
-    // Workers keep asking their empty queues, which others are reading in the same way.
+    // A pop that finds all its keys missing changes nothing, so it counts as a read. Otherwise consumers that poll the
+    // same empty queues would keep excluding each other.
     if command.inspect.takes_from_first
-        && missing_first(state, db, command, args, held, |_| true) == all.len()
+        && count_leading_missing(state, db, command, args, held, |_| true) == all.len()
         && held.len() == 1
     {
         all.iter_mut().for_each(|lock| lock.mode = read_mode(state, db));
@@ -200,21 +209,22 @@ fn declared(state: &State, db: usize, command: &Command, args: Args, held: &Held
     all
 }
 
-/// How many of a request's keys precede the first that exists and `counts`.
-fn missing_first(
+/// The number of a request's keys before the first that exists and passes `is_live`.
+fn count_leading_missing(
     state: &State,
     db: usize,
     command: &Command,
     args: Args,
     held: &Held<'_>,
-    counts: impl Fn(&Entry) -> bool,
+    is_live: impl Fn(&Entry) -> bool,
 ) -> usize {
-    let (mut count, mut is_found) = (0, false);
+    let mut count = 0;
+    let mut is_found = false;
     spec::visit(command, args, &mut |at, _| {
         let (key, own) = (&args[at], state.keyspace.partition_of(db, &args[at]));
         is_found = is_found
             || held.iter().any(|(number, partition)| {
-                *number == own && partition.dbs[db].find(hash(key), key).is_some_and(&counts)
+                *number == own && partition.dbs[db].find(hash(key), key).is_some_and(&is_live)
             });
         count += usize::from(!is_found);
     });
@@ -225,7 +235,7 @@ fn is_one_key(all: &[Use]) -> bool {
     all.iter().all(|lock| lock.key.is_some() && lock.key == all[0].key)
 }
 
-/// What a request has to do that uses `all` of these. `has_expired` tells whether it would remove one of them.
+/// What a request that uses `all` of these keys has to do. `has_expired` tells whether it would remove an expired one.
 fn pass(
     state: &State,
     client: &mut Client,
@@ -237,7 +247,8 @@ fn pass(
     let cluster = &state.cluster;
     let mut waits = Waits::default();
     let clash = worst_within(all, held, &mut waits, || {
-        // Even a transaction that comes after this request may have a time at which the key still lives.
+        // Removing an expired key has to wait for all ordered transactions. Even one that comes after this request may
+        // run at a time at which the key was still alive.
         if has_expired() {
             manner = Manner::Draining;
             return Place::LAST;
@@ -246,8 +257,13 @@ fn pass(
         if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
             manner = Manner::Draining;
         }
-        client.request.horizon.iter_mut().for_each(|horizon| renew_horizon(state, horizon));
-        client.request.horizon.filter(|_| manner == Manner::KeyByKey).unwrap_or_else(|| cluster.horizon())
+        if let Some(horizon) = &mut client.request.horizon {
+            renew_horizon(state, horizon);
+        }
+        match client.request.horizon {
+            Some(at_arrival) if manner == Manner::KeyByKey => at_arrival,
+            _ => cluster.horizon(),
+        }
     });
     match (clash, manner) {
         (Clash::None | Clash::Unconfirmed, _) => {
@@ -267,7 +283,8 @@ fn pass(
     }
 }
 
-/// Replaces the `horizon` at which a request has arrived if it is of an older map: this node may now have partitions for which it was not raised.
+/// Replaces the `horizon` at which a request arrived if the map has changed since. This node may have gained partitions
+/// whose transactions the old horizon does not cover.
 pub(crate) fn renew_horizon(state: &State, horizon: &mut Place) {
     if horizon.version < state.cluster.version() {
         *horizon = state.cluster.horizon();
@@ -280,15 +297,19 @@ fn want(state: &State, all: &[Use], held: &Held<'_>) {
     with_ledgers(all, held).for_each(|(lock, _, ledger)| ledger.want(lock.key, lock.mode, now_ns));
 }
 
-/// Lets transactions use `all` of these again.
+/// Ends a [`want`], so that transactions may use `all` of these again.
 fn note_passed(state: &State, all: &[Use], held: &Held<'_>) {
-    if with_ledgers(all, held).filter(|(lock, _, ledger)| ledger.note_passed(lock.key, lock.mode)).count() > 0
-    {
+    let mut was_wanted = false;
+    for (lock, _, ledger) in with_ledgers(all, held) {
+        was_wanted |= ledger.note_passed(lock.key, lock.mode);
+    }
+    if was_wanted {
         state.cluster.note_release();
     }
 }
 
-/// [`worst`], which asks for the `horizon` only if it matters: that has a lock which all workers share.
+/// Like [`worst`], but calls `horizon` only if an ordered transaction is in the way. Reading the horizon takes a lock
+/// that all workers share.
 fn worst_within(all: &[Use], held: &Held<'_>, waits: &mut Waits, horizon: impl FnOnce() -> Place) -> Clash {
     match worst(all, held, Place::LAST, waits) {
         Clash::Ordered => worst(all, held, horizon(), waits),

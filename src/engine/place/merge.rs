@@ -12,7 +12,8 @@ use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use smallvec::{SmallVec, smallvec};
 
-/// While answers up to this size are merged, their elements count against `maxmemory`.
+/// The decoded elements of answers up to this size count against `maxmemory` during a merge. For larger answers they
+/// are set aside.
 const MAX_COUNTED_BYTES: usize = 64 << 10;
 /// Maximum steps of one SCAN: neighbouring partitions may lie on different nodes.
 const SCAN_STEPS: usize = 2 * PARTITIONS;
@@ -29,7 +30,7 @@ pub(crate) fn merge(how: Merge, parts: &[&[usize]], proto: Proto, answers: Vec<V
     if answers.len() > 1 && !memory::may_copy(bytes) {
         return REPLY_TOO_LARGE.to_reply();
     }
-    // For the elements that are decoded, which are mostly too small to be set aside one by one.
+    // Set memory aside for all decoded elements at once, as most are too small to be set aside one by one.
     let elements = memory::Aside::default();
     elements.set(if bytes > MAX_COUNTED_BYTES && how != Merge::Concat { 2 * bytes } else { 0 });
     memory::aside(|| combine(how, parts, proto, answers))
@@ -107,6 +108,7 @@ fn by_place(out: &mut Output, frames: &[OwnedFrame], combine: fn(&mut dyn Iterat
     }
 }
 
+/// Merges maps of statistics by adding up their numbers, except that `memory` is the greatest of its values.
 fn figures(out: &mut Output, frames: &[OwnedFrame]) {
     let first = frames.first().map_or(&[][..], elements);
     out.map(first.len() / 2);
@@ -132,7 +134,8 @@ fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
             let Some((len, start)) = line(rest) else { break };
             let end = len.map_or(start, |len| len.saturating_add(start + 2));
             let Some((element, after)) = rest.split_at_checked(end) else { break };
-            (places[*place], rest) = (if len.is_some() { element } else { null }, after);
+            places[*place] = if len.is_some() { element } else { null };
+            rest = after;
         }
     }
     let head = [b"*", digits.format(places.len()).as_bytes(), b"\r\n"];
@@ -141,7 +144,8 @@ fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
     reply
 }
 
-/// The number in the line at the start of `bytes`, unless it is negative, and the length of that line.
+/// Parses a RESP header line such as `$3` or `*2` at the start of `bytes`. Returns its number, or `None` in its place
+/// for a null, and the length of the line.
 #[inline]
 pub(crate) fn line(bytes: &[u8]) -> Option<(Option<usize>, usize)> {
     let end = bytes.iter().position(|byte| *byte == b'\r')?;
@@ -175,7 +179,8 @@ impl Scanned {
             return false;
         };
         self.keys.extend(keys);
-        (self.cursor, self.steps) = (cursor, self.steps + 1);
+        self.cursor = cursor;
+        self.steps += 1;
         true
     }
 

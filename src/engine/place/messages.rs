@@ -37,7 +37,8 @@ pub(super) fn place(context: &mut RequestContext, row: &Row, args: Args) -> Plac
     {
         return Placement::Later;
     }
-    // A client hears its own messages if it was subscribed when it sent them. And a PUBLISH that goes to all nodes must not overtake them.
+    // Wait for the client's earlier messages to arrive. It must get exactly those that it was subscribed to when it
+    // sent them, so its subscriptions cannot change yet. Nor may a PUBLISH that goes to all nodes overtake them.
     if client.has_messages_on_their_way() { Placement::Later } else { Placement::AsUsual }
 }
 

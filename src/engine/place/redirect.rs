@@ -25,7 +25,7 @@ pub(crate) fn is_redirected(state: &State, client: &Client) -> bool {
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections
 /// are on.
 pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
-    // Clients know only of slots.
+    // Clients route by slot, so keys that lie elsewhere, in an unsharded database or a region, are never redirected.
     let (sharding, db) = (context.state.keyspace.sharding(), context.client.present_db());
     let is_unsharded = sharding.home(db).is_some();
     // At the other node's own port, the client of a cache's port would be in another database.
@@ -33,7 +33,9 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
     {
         return None;
     }
-    let (mut first, mut partitions, mut is_displaced) = (None, Vec::new(), false);
+    let mut first = None;
+    let mut partitions = Vec::new();
+    let mut is_displaced = false;
     for spec in command.keys {
         spec.visit(args, &mut |at| {
             first.get_or_insert(at);
@@ -41,8 +43,13 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
             is_displaced |= sharding.correct(db, &args[at], by_slot) != by_slot;
         });
     }
+    if is_displaced {
+        return None;
+    }
+    let first = first?;
     let cluster = &context.state.cluster;
-    let (first, map, lost) = (first.filter(|_| !is_displaced)?, cluster.map(), cluster.lost());
+    let map = cluster.map();
+    let lost = cluster.lost();
     let to_ask = |partition: u8| to_ask(&map.partitions[usize::from(partition)], &lost).first().copied();
     let node = to_ask(*partitions.first()?)?;
     let is_elsewhere = node != cluster.me() && map.serves(node);

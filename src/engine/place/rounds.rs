@@ -1,8 +1,9 @@
 //! Requests on all partitions whose last step is at the client's node: it makes the reply of the nodes' answers, and may
 //! change the definitions of indexes. It may also ask the nodes again, so such a request runs in *rounds*.
 //!
-//! In a cluster, a change counts only if no other has come since the definitions on which it was decided. Otherwise the round is
-//! concluded anew. So of two clients that create the same index, one is told that it exists.
+//! In a cluster, a change is accepted only if the definitions are still those on which it was decided. Otherwise the
+//! round is concluded again, with the new ones. So of two clients that create the same index, one is told that it
+//! exists.
 
 use crate::cluster::metadata::{Outcome, Settings};
 use crate::cluster::search;
@@ -16,8 +17,9 @@ use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::future::poll_fn;
 use std::time::Duration;
 
-/// How long a request waits for definitions to reach a node before it looks again, and in all.
+/// Delay between checks whether new definitions have reached a node.
 pub(crate) const DELAY: Duration = Duration::from_millis(1);
+/// How long a request waits for that in total.
 const TIMEOUT_NS: u64 = 10_000_000_000;
 
 const DISAGREED: CmdError =
@@ -38,7 +40,7 @@ pub(crate) enum Round {
     Paused(Rest),
     /// Nothing: the reply is written.
     Last,
-    /// The definitions change so, and the reply is OK.
+    /// These changes are made to the definitions, and the reply is OK.
     Change(Settings),
     /// The nodes are sent this request.
     Next(OwnedArgs),
@@ -54,8 +56,8 @@ pub(crate) struct Site<'a> {
     pub(crate) out: &'a mut Output,
 }
 
-/// Changes the definitions without rounds. A single node's caller must hold the first partition of the database: that keeps
-/// other changes out, and the cut of a snapshot.
+/// Changes the definitions without rounds. On a single node, the caller must hold the first partition of the database,
+/// so that no other change or snapshot begins meanwhile.
 pub(crate) fn change_here(state: &State, client: &mut Client, changes: Settings) {
     if !state.cluster.is_on() {
         state.search.load(&changes);
@@ -88,14 +90,17 @@ pub(crate) struct Rounds<'a> {
 }
 
 impl Rounds<'_> {
-    /// The reply to the request `first`, which the `nodes` have given this `answer`.
+    /// Runs rounds until there is a reply. `answer` is what the `nodes` have answered to the request `first`.
     pub(crate) async fn lead<N: Nodes>(
         self,
         nodes: &mut N,
         first: Args<'_>,
         mut answer: Vec<u8>,
     ) -> Result<Vec<u8>, N::Abort> {
-        let (state, mut out, mut later) = (self.state, Output::new(self.proto), None);
+        let state = self.state;
+        let mut out = Output::new(self.proto);
+        // The request of the present round, unless that is `first`.
+        let mut later = None;
         let until_ns = state.cluster.now_ns() + TIMEOUT_NS;
         let mut rest: Option<Rest> = None;
         let result = loop {
@@ -142,8 +147,9 @@ impl Rounds<'_> {
         Ok(out.take_bytes())
     }
 
-    /// Whether another transaction may yet undo `definitions` that `request` uses. A transaction that waits for this holds the
-    /// partitions of their database. So the other one has ended, and cannot be waiting in turn.
+    /// Whether another transaction may still undo `definitions` that `request` uses. Waiting for it cannot deadlock: a
+    /// transaction that waits here holds the partitions of their database, so the other one has released them, and only
+    /// has to end its changes.
     fn awaits_transaction(&self, definitions: &Definitions, request: Args) -> bool {
         let uses_all = || table::find(request).is_ok_and(|row| row.command.databases == Databases::All);
         definitions
@@ -166,7 +172,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Those that `owner` has made, for a node that ends them in place of its coordinator.
+    /// The changes that `owner` has made, for a node that ends them in place of its coordinator.
     pub(crate) fn left_by(owner: Owner) -> Changes {
         Changes { owner: Some(owner), has_any: true, ..Changes::default() }
     }
@@ -220,7 +226,8 @@ impl Changes {
         UNCONFIRMED
     }
 
-    /// Keeps those of a transaction that `is_committed`, and otherwise takes them back; false if that is not confirmed.
+    /// Keeps the changes if their transaction `is_committed`, and otherwise undoes them; false if that is not
+    /// confirmed.
     pub(crate) async fn end<F: Future>(
         &mut self,
         state: &State,

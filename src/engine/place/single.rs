@@ -82,7 +82,7 @@ fn on_whole_keyspace(
             return Some(push_flush(context, parts));
         }
         push(context, parts, merge);
-        // It may be sent again, and must not find what later requests have written.
+        // A request in slices may be sent again for the rest, and must not then see what later requests have written.
         context.client.pipeline.ends_batch |= command.is(Fact::Sliced);
         return Some(Flow::Next);
     }
@@ -128,7 +128,8 @@ fn on_keys(
     let route = context.state.cluster.route(held);
     let is_from_peer = context.client.is_peer();
     let is_elsewhere = !matches!(route, Route::Here | Route::Reserved) && !is_deferred;
-    let is_leased = !std::mem::take(&mut context.client.request.needs_primary)
+    let needs_primary = std::mem::take(&mut context.client.request.needs_primary);
+    let is_leased = !needs_primary
         && is_elsewhere
         && route != Route::Nowhere
         && leased::may_run(context, command, args, held);
@@ -201,7 +202,8 @@ fn needs_of(context: &RequestContext, command: &Command, held: &Held<'_>) -> way
     if answers_by_messages(command) || (command.is(Fact::Watches) && context.client.multi.is_some()) {
         way::Needs::Nothing
     } else if held.len() > 1 && pops(command) {
-        // What is popped would be lost with a node that dies before it answers, as a record concerns only one partition.
+        // A pop on several partitions gets no record, so its element would be lost if its node died before answering.
+        // It runs as a distributed transaction instead.
         way::Needs::OwnNode
     } else {
         way::Needs::Keys
@@ -245,7 +247,8 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
 fn note_watch(context: &mut RequestContext, args: Args, held: &Held<'_>) {
     let pipeline = &mut context.client.pipeline;
     pipeline.forwarded.last_mut().expect("it has been pushed").caller.watch = Some(Box::new(Watch::Begins));
-    // Several keys may have to be sent again one by one, so no read may follow them.
+    // A read may follow a WATCH of one key into its partition. A WATCH of several keys may be retried key by key, so
+    // all reads have to wait for it.
     pipeline.waves.note_watch((args.len() == 2).then(|| held[0].0));
 }
 
@@ -277,8 +280,9 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     request.may_read_copy = may_read_copy;
 }
 
-/// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap may, and
-/// could not be repeated on all nodes if a region moved keys while only some had made it.
+/// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap of databases
+/// counts too. It may move keys, and if a region moved keys while only some nodes had swapped, it could not be repeated
+/// on the others.
 fn concerns_all_nodes(command: &Command, args: Args) -> bool {
     command.is(Fact::Swaps) || command.redefinition(args).is_some()
 }

@@ -21,13 +21,13 @@ use crate::engine::table::{Row, spec};
 use crate::state::State;
 use shoal_protocol::resp::Args;
 
-/// Stage n has the waves from n times this number on.
+/// Waves per stage: the first wave of stage n is `n * WAVES`.
 pub(super) const WAVES: u16 = 4;
-/// A longer stage is worth its own round trips.
+/// Maximum requests in a stage that is combined with others. A longer one is worth its own round trips.
 pub(crate) const MAX_REQUESTS: usize = 32;
 /// How many stages a batch has at most. If they run one by one, their replies and messages may wait for the last.
 const MAX_STAGES: u16 = 256;
-/// The same after a PUBLISH. Subscribers' nodes wait for its turn only for some seconds.
+/// Maximum stages after a PUBLISH. Subscribers' nodes hold its message for only a few seconds until it is released.
 const MAX_STAGES_AFTER_MESSAGE: u16 = 32;
 
 /// Splits `requests`, which are sorted by their waves, into stages.
@@ -61,7 +61,8 @@ pub(super) fn may_combine_next(context: &RequestContext) -> bool {
     may_combine(context.state, &Requester::of(context.client, context.out.proto))
 }
 
-/// Whether the requests of `caller` can do the same in one transaction as one by one. [`Overlaps`] has the exceptions.
+/// Whether the requests of `caller` have the same effect in one transaction as one by one. [`Overlaps`] has the
+/// exceptions.
 pub(crate) fn may_combine(state: &State, caller: &Requester) -> bool {
     // Monitors would be shown another order, and warm mode treats a transaction as one request.
     !caller.imports && !caller.script_oom && !state.monitors.any() && !state.warm.is_on()

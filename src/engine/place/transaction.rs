@@ -94,6 +94,7 @@ pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &H
     Some(Flow::Next)
 }
 
+/// How a transaction uses its `held` partitions.
 fn span(context: &RequestContext, multi: &Multi, held: &Held<'_>) -> Span {
     if held.len() == 1 {
         Span::One
@@ -108,6 +109,7 @@ fn span(context: &RequestContext, multi: &Multi, held: &Held<'_>) -> Span {
     }
 }
 
+/// What a transaction needs in order to run, which limits where it may go.
 fn needs(
     context: &RequestContext,
     multi: &Multi,
@@ -253,9 +255,10 @@ fn when(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> When {
         return When::Now;
     }
     let mut commands: SmallVec<[_; 4]> = queued(multi).collect();
-    // Its messages are held until the earlier requests are answered.
+    // PUBLISH needs no wave, as the messages of the transaction are held until the earlier requests are answered.
     commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
-    // The waves know nothing of watched keys.
+    // Waves do not order requests by watched keys, so a transaction under WATCH runs either at once or after all
+    // others.
     let watches = context.client.watching.has_keys();
     if watches && context.client.pipeline.waves.last > 0 {
         return When::Afterwards;

@@ -28,22 +28,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 const UNTRACKED: &str = "the servers' keys cannot be tracked";
-/// For how long the servers' version is taken for known, in ms. Many clients ask for it with each connection.
+/// How long the servers' version is cached, as many clients ask for it on each new connection.
 const VERSION_LIFETIME_MS: u64 = 1000;
 
-/// The requests of a connection that upstream servers are to answer, in the order of their replies. There is none if the
-/// servers only have to be probed or described, or to learn of its subscriptions.
+/// The requests of a connection that upstream servers are to answer, in the order of their replies. The list is empty
+/// if the servers only have to be probed, asked for a description, or told of the connection's subscriptions.
 #[derive(Default)]
 pub(crate) struct Proxied {
     pub requests: Vec<Request>,
     /// What the servers are to be asked about for the next request.
     pub subject: Option<Subject>,
-    /// The words of all of them.
+    /// The arguments of all requests, one after the other. `spans` has the position of each.
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
 
-/// One of them.
+/// A request for the upstream servers.
 pub(crate) struct Request {
     /// The position of its reply in the output.
     pub mark: Mark,
@@ -112,7 +112,8 @@ pub(crate) fn is_full(client: &Client) -> bool {
     client.pipeline.proxied.as_deref().is_some_and(is_full)
 }
 
-/// Whether a connection's last request is foreign. Monitors see that with its reply, and must not see the next one earlier.
+/// Whether a connection's last request is a command that this node lacks. Monitors are shown such a command only when
+/// its reply arrives, so the next request has to wait, or they would see the two in the wrong order.
 fn awaits_foreign(client: &Client) -> bool {
     let last = client.pipeline.proxied.as_ref().and_then(|proxied| proxied.requests.last());
     last.is_some_and(|request| matches!(request.form, Form::Foreign))
@@ -125,23 +126,29 @@ pub(crate) fn is_before_redis(state: &State, client: &Client) -> bool {
         && !client.shared.has_flag(client_flag::SENTINEL)
 }
 
-/// Whether a connection is told of its servers in place of this node. The node's own connections, as for the admin port, and other nodes
-/// mean this node.
+/// Whether commands such as INFO describe the upstream servers to this connection, instead of this node. Internal
+/// connections, such as the admin port's, and other nodes always ask about this node.
 fn sees_servers(state: &State, client: &Client) -> bool {
     state.upstreams.is_proxied(client.db)
         && !client.is_peer()
         && !client.shared.has_flag(client_flag::SENTINEL | client_flag::INTERNAL | client_flag::EMBEDDED)
 }
 
-/// What the servers of a connection have last said on a `subject`; `None` if it is told of this node.
+/// The latest description of `subject` by a connection's servers; `None` if the connection asks about this node.
 pub(crate) fn description(state: &State, client: &Client, subject: Subject) -> Option<Arc<Description>> {
-    let upstream = sees_servers(state, client).then(|| state.upstreams.of(client.db))??;
+    if !sees_servers(state, client) {
+        return None;
+    }
+    let upstream = state.upstreams.of(client.db)?;
     Some(upstream.description(subject).unwrap_or_default())
 }
 
 /// What the servers have to be asked about before a request runs here.
 fn missing_description(state: &State, client: &Client, command: &Command, args: Args) -> Option<Subject> {
-    match sees_servers(state, client).then(|| command.in_proxy.of(state, args))? {
+    if !sees_servers(state, client) {
+        return None;
+    }
+    match command.in_proxy.of(state, args) {
         InProxy::Describes(subject) => (!client.pipeline.is_described).then_some(subject),
         InProxy::NamesVersion => {
             let is_due = || {
@@ -204,6 +211,7 @@ pub(in crate::engine) fn intercept(
         return Some(Flow::Contended);
     }
     let is_queued = client.is_queueing(command);
+    // `Ok(None)` if the request runs at this node.
     let form = match is_passed(state, client, command, args, is_queued) {
         Err(error) => Err(error),
         Ok(true)
@@ -226,7 +234,8 @@ pub(in crate::engine) fn intercept(
             Ok(Some(Form::Watch(row, std::mem::replace(&mut context.client.watching.is_upstream, true))))
         }
         Ok(true) if command.flags.has(flag::BLOCKING) && (command.inspect.timeout)(args).is_some() => {
-            // Earlier replies would wait for this one, and the client may do nothing before it has read them.
+            // Send the earlier replies before a request blocks. They would be stuck behind it, and the client may need
+            // them to do what unblocks it.
             if client.pipeline.proxied.is_some()
                 || !client.pipeline.forwarded.is_empty()
                 || !context.out.is_empty()
@@ -298,7 +307,8 @@ fn transaction(context: &mut RequestContext, exec: &'static Row) -> Result<Optio
     Ok(Some(Form::Transaction(exec, queue, is_watched)))
 }
 
-/// Whether a request, which may be `is_queued` in a transaction, is for the servers.
+/// Whether a request goes to the servers; an error if proxy mode refuses it. It `is_queued` if it is part of a
+/// transaction.
 #[inline]
 fn is_passed(
     state: &State,

@@ -1,7 +1,7 @@
 //! WATCH of keys on other nodes. It is forwarded, and the keys' nodes answer with the state of each key.
 //!
-//! An EXEC within one partition brings these states back as a WATCH at the head of its queue, where no client can put one. Any other is a
-//! distributed transaction.
+//! An EXEC within one partition is forwarded with these states, as a WATCH at the head of its queue. That is
+//! unambiguous, as clients cannot queue WATCH. Any other EXEC is a distributed transaction.
 
 use super::forwarded::Forwarded;
 use crate::engine::client::Client;
@@ -16,7 +16,8 @@ use bytes::Bytes;
 use shoal_protocol::resp::{Output, OwnedArgs};
 use std::collections::BTreeMap;
 
-/// An EXEC with more watches, or with a longer key, is distributed, as that way counts their memory.
+/// Limits on the watched keys of a forwarded EXEC. Beyond them it is distributed, as only that way accounts for their
+/// memory.
 const MAX_KEYS: usize = 256;
 const MAX_KEY_BYTES: usize = 1 << 10;
 /// Begins the state of each key in the answer to WATCH.
@@ -75,7 +76,8 @@ pub(crate) fn note_seen(client: &mut Client, request: &Forwarded, answer: Bytes)
     } else {
         PROCESS_IS_FULL.to_reply().into()
     };
-    // A retry may have marked the watch as failed, which must not outlive it.
+    // A retry of this WATCH may have marked the watch as broken. If no key is watched after all, that must not abort
+    // the next EXEC.
     if !watching.has_keys() {
         *watching = Default::default();
     }

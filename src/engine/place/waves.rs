@@ -5,7 +5,8 @@
 //! have more go on in further stages (`stages.rs`).
 //!
 //! - A *signal*, such as a push or a deletion, comes after earlier changes (`waves/signal.rs`).
-//! - A change comes after those reads of its key that no record is to hold (`routing/run.rs`).
+//! - A change comes after earlier reads of its key that get no record, as a retry of such a read would see it
+//!   (`routing/run.rs`).
 //! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same partition, which keeps
 //!   the order. Only a confined script (`confined.rs`) lets more pass.
 //!
@@ -45,17 +46,28 @@ pub(crate) struct Waves {
     pub(crate) last: u16,
     /// How many of them are in earlier stages.
     start: usize,
+    /// `None` until it is needed, which it is not in most pipelines.
     order: Option<Box<Precedence>>,
-    /// What the changes that have run in place have in common, if replicas read: their kind, and their partition. They count as part of the
+    /// A summary of the changes that have run in place, kept only if replicas answer reads. They count as part of the
     /// first wave until the replicas have them.
-    own: Option<(Kind, Option<u8>)>,
+    own: Option<OwnChanges>,
 }
 
+/// What the changes that have run in place have in common.
+#[derive(Clone, Copy)]
+struct OwnChanges {
+    /// `Kind::Plain` if they differ.
+    kind: Kind,
+    /// `None` if they are in several.
+    partition: Option<u8>,
+}
+
+/// What later requests of the stage have to wait for.
 #[derive(Default)]
 struct Precedence {
     /// How many of the forwarded requests the next three fields cover.
     seen: usize,
-    /// The latest wave of each lane that has requests beyond the first.
+    /// The latest wave of each lane. Lanes with requests only in wave 0 are left out.
     lanes: HashMap<u64, u16>,
     /// By [`fingerprint`].
     keys: HashMap<u64, Key>,
@@ -77,14 +89,17 @@ struct Scripts {
     latest_key: Option<u64>,
     /// The forwarded requests before this index are known to call only confined scripts.
     confined_until: usize,
-    /// The source or digest of the last of these scripts.
+    /// The source or digest of the last script that was found to be confined, so that further calls of it need no
+    /// check.
     confined: Vec<u8>,
 }
 
+/// What earlier requests of the stage mean for later ones on one key.
 #[derive(Default)]
 struct Key {
-    /// The kind of its latest signal. Its further changes, such as a trim or an expiry, count as part of that. In RESP, a new value
-    /// after a deletion does not, as a lock may guard it.
+    /// The kind of its latest signal. Later plain changes of the key, such as a trim or an expiry, get the same kind,
+    /// so that the next such signal does not wait for them. In RESP a deletion is not noted here: a value that is
+    /// stored after it may be guarded by a lock, whose release has to wait for it.
     kind: Kind,
     /// The first wave in which it may change.
     free_from: u16,
@@ -133,7 +148,8 @@ impl Waves {
         }
     }
 
-    /// Whether their targets tell all that later requests have to wait for.
+    /// Whether the partitions of the forwarded requests alone tell what a later request has to wait for. That is so if
+    /// there are no later waves, scripts, watches, or requests for several partitions.
     #[inline]
     pub(super) fn are_simple(&self) -> bool {
         !self.has_wide
@@ -203,24 +219,35 @@ fn are_own_changes_noted(context: &RequestContext) -> bool {
     context.state.cluster.read_leases.are_granted() && !context.client.is_peer()
 }
 
+/// Adds a change of this `kind` to [`Waves::own`]. `partition` is `None` if it has several.
 #[inline]
 fn note_own(client: &mut Client, kind: Kind, partition: Option<u8>) {
-    let earlier = client.pipeline.waves.own.filter(|_| !client.conditions.waits.is_empty());
-    let (of_all, in_all) = earlier.unwrap_or((kind, partition));
-    client.pipeline.waves.own =
-        Some((if kind == of_all { kind } else { Kind::Plain }, partition.filter(|_| partition == in_all)));
+    let mut own = OwnChanges { kind, partition };
+    // Earlier changes count only while the connection waits for their replicas.
+    if let Some(earlier) = client.pipeline.waves.own
+        && !client.conditions.waits.is_empty()
+    {
+        if earlier.kind != kind {
+            own.kind = Kind::Plain;
+        }
+        if earlier.partition != partition {
+            own.partition = None;
+        }
+    }
+    client.pipeline.waves.own = Some(own);
 }
 
-/// Whether a request for the `held` partitions follows changes in others of this node that their replicas may lack.
+/// Whether a request for the `held` partitions follows changes in other partitions of this node that replicas may still
+/// lack.
 #[inline]
 pub(super) fn has_own_changes(client: &Client, held: &Held) -> bool {
     !held.is_empty() && own_changes_beside(client, only_partition(held)).is_some()
 }
 
-/// The kind of such changes, for a request that may have only this `partition`.
+/// The kind of such changes, if there are any. `partition` is that of the request, or `None` if it has several.
 #[inline]
 fn own_changes_beside(client: &Client, partition: Option<u8>) -> Option<Kind> {
-    let (kind, changed) = client.pipeline.waves.own?;
+    let OwnChanges { kind, partition: changed } = client.pipeline.waves.own?;
     ((changed.is_none() || changed != partition) && client.conditions.waits.is_pending()).then_some(kind)
 }
 
@@ -232,19 +259,20 @@ fn only_partition(held: &Held) -> Option<u8> {
 #[inline]
 pub(super) fn when(context: &mut RequestContext, commands: &Commands, held: &Held) -> When {
     let pipeline = &context.client.pipeline;
-    let is_free = pipeline.forwarded.is_empty()
+    let has_no_constraints = pipeline.forwarded.is_empty()
         || pipeline.waves.last == 0
             && pipeline.waves.order.is_none()
             && !pipeline.waves.has_wide
             && !pipeline.has_long_answers;
     let is_signal =
         |&(row, args): &(&Row, Args)| signal::is_one(context.state, context.client.db, row.command, args);
-    if is_free && !commands.iter().any(is_signal) {
+    if has_no_constraints && !commands.iter().any(is_signal) {
         return When::Now;
     }
     plan(context, commands, held)
 }
 
+/// The slow path of [`when`]: finds the wave of a request, and begins a new stage if none of the present one will do.
 #[inline(never)]
 fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When {
     let (state, pipeline) = (context.state, &context.client.pipeline);
@@ -261,6 +289,7 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When 
     // A request that is put off is forwarded, so it could no longer be redirected.
     let may_be_redirected =
         redirect::is_redirected(state, context.client) && state.cluster.route(held) != Route::Here;
+    // Whether the request only has to follow earlier ones in the lanes of its keys.
     let is_in_lanes = is_forwardable
         && commands.iter().all(|(row, args)| is_plain(row.command, *args) || is_inert(row.command))
         && !may_be_redirected;
@@ -268,7 +297,8 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When 
     if in_stage == Some(0) && !(is_in_lanes && context.client.pipeline.queues_own()) {
         return When::Now;
     }
-    // Anything but a plain request of this stage is put off only so that it can be combined.
+    // A request that fits no wave of this stage, or is not plain, is put off only if it can be combined with others.
+    // Otherwise a later stage would gain nothing over ending the batch.
     let may_be_put_off = (is_in_lanes && in_stage.is_some()) || is_combinable();
     if !may_be_put_off || may_be_redirected {
         return When::Afterwards;
@@ -302,7 +332,8 @@ fn wave_in_stage(
         if let Some(kind) = Kind::of_signal(context.state, db, commands) {
             let releases = commands.iter().any(|(row, args)| signal::releases(row.command, *args));
             let kind = if releases { kind.of_release(context.client) } else { kind };
-            let own = own_changes_beside(context.client, only_partition(held)).filter(|_| !held.is_empty());
+            let own =
+                if held.is_empty() { None } else { own_changes_beside(context.client, only_partition(held)) };
             wave = wave.max(wave_of_signal(context, kind, only_partition(held), own));
         }
         let (order, sharding) = current_order(context);
@@ -312,7 +343,8 @@ fn wave_in_stage(
     fits.then_some(wave)
 }
 
-/// The first wave for a signal of this `kind`, which may have only this `partition`, and follow `own` changes.
+/// The first wave for a signal of this `kind`. `partition` is `None` if it has several. `own` is the kind of the
+/// earlier changes that have run in place in other partitions, and that replicas may still lack.
 fn wave_of_signal(context: &mut RequestContext, kind: Kind, partition: Option<u8>, own: Option<Kind>) -> u16 {
     let after = |(_, changes): (&Kind, &Changes)| {
         // A partition takes its requests in order.
@@ -320,7 +352,10 @@ fn wave_of_signal(context: &mut RequestContext, kind: Kind, partition: Option<u8
         changes.last_wave + u16::from(is_apart)
     };
     let awaited = current_order(context).0.changes.iter().filter(|(other, _)| kind.waits_for(**other));
-    awaited.map(after).max().unwrap_or(0).max(own.is_some_and(|other| kind.waits_for(other)).into())
+    let after_forwarded = awaited.map(after).max().unwrap_or(0);
+    // Changes in place belong to wave 0.
+    let after_own = u16::from(own.is_some_and(|other| kind.waits_for(other)));
+    after_forwarded.max(after_own)
 }
 
 /// Whether a request has to wait for the scripts that were forwarded. If it is a script itself, its key is noted for the next one.
@@ -333,7 +368,8 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
     if held.is_empty() {
         return commands.iter().any(|(row, _)| runs_script(row.command) || table::is_whole(row.command));
     }
-    // A script may store a job or queue it, so even a confined one is passed only by what looks like bulk loading.
+    // A script may store a job or queue it, so even a confined one may be overtaken at another node only by what looks
+    // like bulk loading: further calls of the same script, and plain commands on the key of the latest call.
     let is_bulk = commands.iter().all(|&(row, args)| {
         let key = only_key(db, &[(row, args)]);
         if runs_script(row.command) {
@@ -343,8 +379,9 @@ fn waits_for_script(context: &mut RequestContext, commands: &Commands, held: &He
             is_plain(row.command, args) && key.is_some() && key == scripts.latest_key
         }
     });
-    // The same node would not do for a script that can stray. A failover may lose its entry and keep a later one of another
-    // partition, whose key the script's retry may then use.
+    // A partition keeps the order of its requests. If the script can stray, being on the same node is not enough: a
+    // failover may lose its entry and keep a later one of another partition, and its retry could then see that later
+    // change.
     if scripts.partition.is_some() && scripts.partition == only_partition(held) {
         return false;
     }
@@ -380,7 +417,8 @@ pub(super) fn is_plain(command: &Command, args: Args) -> bool {
         && ![Fact::Watches, Fact::Transfers, Fact::Subscribes].into_iter().any(|fact| command.is(fact))
 }
 
-/// The order of all that the client has forwarded. Most pipelines never ask, so it is worked out only now.
+/// Brings the [`Precedence`] up to date with the forwarded requests, and returns it. This is done on demand, as most
+/// pipelines never need it.
 fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Precedence, &'c Sharding) {
     let pipeline = &mut context.client.pipeline;
     let order = &mut **pipeline.waves.order.get_or_insert_default();
@@ -395,22 +433,29 @@ fn current_order<'c>(context: &'c mut RequestContext) -> (&'c Precedence, &'c Sh
 }
 
 impl Precedence {
+    /// Takes account of one `part` of a forwarded `request`.
     fn add(&mut self, state: &State, request: &Forwarded, part: &Part, has_long_answers: bool) {
         let Forwarded { wave, ref sharding, .. } = *request;
         let db = request.caller.db;
-        let all = part.requests.iter().map(|args| args.as_args()).filter(|_| part.form != Form::Memcached);
+        let in_resp = if part.form == Form::Memcached { &[][..] } else { &part.requests[..] };
+        let all = in_resp.iter().map(|args| args.as_args());
         let commands: SmallVec<[_; 2]> =
             all.filter_map(|args| Some((table::find(args).ok()?, args))).collect();
-        // A record only names a long string, but would take a whole collection to the replicas.
+        // The record of a read only refers to a long string, but would copy a whole collection to the replicas. It is
+        // cheaper to make later changes wait for such a read, which then needs no record.
         let is_long_read = has_long_answers
             && part.is_repeatable
             && commands.iter().any(|(row, _)| row.command.group != Group::String);
-        let holds_keys = is_long_read || is_unrecordable_read(state, db, part);
+        let delays_changes = is_long_read || is_unrecordable_read(state, db, part);
         let note = |key: &[u8]| {
             if wave > 0 {
-                self.lanes.insert(lane(sharding, db, key), wave);
+                let previous = self.lanes.insert(lane(sharding, db, key), wave);
+                debug_assert!(
+                    part.form == Form::Memcached || previous.is_none_or(|previous| previous <= wave),
+                    "a request overtakes an earlier one of its lane"
+                );
             }
-            if holds_keys {
+            if delays_changes {
                 self.keys.entry(fingerprint(db, key)).or_default().free_from = wave.saturating_add(1);
             }
         };
@@ -430,10 +475,8 @@ impl Precedence {
                 }
                 None => {
                     let deletes = matches!(*commands, [(row, args)] if signal::releases(row.command, args));
-                    self.note_kind(
-                        Kind::of_signal(state, db, &commands),
-                        only_key(db, &commands).filter(|_| !deletes),
-                    )
+                    let key = if deletes { None } else { only_key(db, &commands) };
+                    self.note_kind(Kind::of_signal(state, db, &commands), key)
                 }
             };
             let own = || Changes { last_wave: wave, partition };
@@ -446,7 +489,8 @@ impl Precedence {
         }
     }
 
-    /// The kind of a change, which may be a `signal`, and have only this `key`. That of a signal is kept for its key.
+    /// Returns the kind of a change. `signal` is its own kind if it is a signal, and `key` its key if it has only one.
+    /// A signal leaves its kind with its key, and later plain changes of that key inherit it.
     fn note_kind(&mut self, signal: Option<Kind>, key: Option<u64>) -> Kind {
         match (signal, key) {
             (Some(kind), Some(key)) => {
@@ -460,20 +504,23 @@ impl Precedence {
 
     /// The first wave for a request that reads or `changes` this `key`.
     fn wave_of_key(&self, sharding: &Sharding, db: usize, key: &[u8], changes: bool) -> u16 {
-        let free_from = self.keys.get(&fingerprint(db, key)).filter(|_| changes).map(|key| key.free_from);
+        let free_from =
+            if changes { self.keys.get(&fingerprint(db, key)).map(|key| key.free_from) } else { None };
         self.lanes.get(&lane(sharding, db, key)).copied().max(free_from).unwrap_or(0)
     }
 }
 
-/// What keeps its order: the keys of an unsharded database, of a region or with one hash tag, or else a single key. Lanes
-/// by partition would be too few: unrelated keys would meet in them, and push each other into ever later waves.
+/// The *lane* of a key: a set of keys whose requests keep their order. That is an unsharded database, a region, the
+/// keys with one hash tag, or else the single key. One lane per partition would be too coarse: unrelated keys would
+/// share lanes, and push each other into ever later waves.
 fn lane(sharding: &Sharding, db: usize, key: &[u8]) -> u64 {
     sharding.home_of(db, key).map_or_else(|| fingerprint(0, hash_tag(key)), u64::from)
 }
 
 /// The fingerprint of the key of these `commands`, if they name exactly one.
 fn only_key(db: usize, commands: &Commands) -> Option<u64> {
-    let (mut first, mut is_only) = (None, true);
+    let mut first = None;
+    let mut is_only = true;
     each_key(commands, |key| {
         let key = fingerprint(db, key);
         is_only &= *first.get_or_insert(key) == key;

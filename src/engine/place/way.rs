@@ -37,7 +37,7 @@ pub(super) enum Span {
     },
     /// It uses several at one instant, and one node can run it if it serves them all.
     Joint,
-    /// The same, but replicas answer reads, so their readers must agree with what it has seen.
+    /// The same, but replicas answer reads too. It must not see a write that their readers cannot see yet.
     JointRead,
     /// It changes several at one instant, and their replicas must get all changes or none.
     JointWrite,
@@ -110,9 +110,11 @@ pub(super) fn choose(shape: Shape, route: Route) -> Way {
         (Needs::Nothing, ..) => Way::InPlace,
         (Needs::OwnNode, ..) => Way::Distributed,
         (_, Span::One, _) | (_, Span::BulkRead | Span::Joint, Route::At(_)) => Way::Forwarded,
-        // Even at one node, as each partition keeps the record of its own keys.
+        // A bulk write is split even if one node serves all its keys, as each partition keeps the record for its own
+        // keys.
         (_, Span::BulkRead | Span::BulkWrite { .. }, _) => Way::Split,
-        // The primary would refuse a joint read whenever a write is on its way to a replica, and the rest of the pipeline with it.
+        // A joint read is not forwarded even to a single node. That would refuse it whenever a write is on its way to a
+        // replica, and the rest of the pipeline with it.
         (_, Span::Joint | Span::JointRead, _) => Way::Distributed,
     }
 }

@@ -18,9 +18,10 @@ use crate::state::transaction::Mode;
 use shoal_protocol::resp::Args;
 use smallvec::smallvec;
 
-/// How long transactions are held back for a request on the whole keyspace that is about to be tried again, and for one
-/// that runs, in ns.
-const HOLD_BACK_NS: (u64, u64) = (5_000_000, 1_000_000_000);
+/// How long new transactions are held back for a request on the whole keyspace that is about to be tried again.
+const HOLD_BACK_FOR_RETRY_NS: u64 = 5_000_000;
+/// The longest that they are held back while such a request runs. [`end_whole`] ends that earlier.
+const HOLD_BACK_FOR_RUN_NS: u64 = 1_000_000_000;
 
 /// How the answers to a request that all nodes answer together are merged; `None` for other requests.
 pub(super) fn shared(command: &Command) -> Option<Merge> {
@@ -58,7 +59,8 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     let (keyspace, db) = (&context.state.keyspace, context.client.db);
     let reached = || reach(&keyspace.sharding(), db, keyspace.databases(), command, args);
     let in_partitions = |merge| {
-        // Every node has clients that cache keys, and must hear of a write.
+        // A read goes only to the partitions that it reaches. A write goes to all, as any node may have caching clients
+        // to invalidate.
         let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
         let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
         let is_recorded = changes_at_once(command);
@@ -71,7 +73,8 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         if cluster.is_gateway() && command.flags.has(flag::SCRIPT) {
             nodes.push(cluster.me());
         }
-        // Behind earlier messages that wait to be sent, it waits with them, and does not end the batch.
+        // If this is the only node, the request runs in place. But a message behind a pending local part is forwarded
+        // like that part, as waiting for it would end the batch.
         let is_alone = nodes == [cluster.me()] && !(is_message && has_local_part);
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
     };
@@ -112,13 +115,15 @@ fn first_scanned(context: &RequestContext, command: &Command, args: Args) -> Opt
 pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
     let Some(flush) = context.state.regions.flushes.begin() else { return Flow::Reserved };
     super::push(context, parts, Merge::Same).flush = Some(flush);
-    // Steps wait until its whole batch is answered, and a later request might wait for a step.
+    // Steps of regions wait until the flush's whole batch is answered. A later request might wait for such a step, and
+    // deadlock.
     context.client.pipeline.ends_batch = true;
     Flow::Next
 }
 
-/// Whether a request on the whole keyspace has to wait for distributed transactions: a write for all, as they may be
-/// about to change keys, and a read for those that have. New ones are held back for it.
+/// Whether a request on the whole keyspace has to wait for distributed transactions. A write waits for all of them, as
+/// they may be about to change keys. A read waits only for those with unfinished changes. New transactions are held
+/// back meanwhile.
 pub(super) fn waits_for_transactions(
     context: &RequestContext,
     command: &Command,
@@ -146,7 +151,7 @@ pub(super) fn waits_for_transactions(
         || held.is_empty() && cover.iter().any(is_taken);
     let (queue, now_ns) = (&state.cluster.reserving, state.cluster.now_ns());
     if waits || queue.is_held_back(now_ns) {
-        queue.hold_back_until(now_ns + if waits { HOLD_BACK_NS.0 } else { HOLD_BACK_NS.1 });
+        queue.hold_back_until(now_ns + if waits { HOLD_BACK_FOR_RETRY_NS } else { HOLD_BACK_FOR_RUN_NS });
     }
     waits
 }
@@ -163,7 +168,7 @@ pub(super) fn is_refiling_stuck(context: &RequestContext, held: &Held<'_>) -> bo
 pub(in crate::engine) fn end_whole(context: &RequestContext) {
     let cluster = &context.state.cluster;
     cluster.reserving.hold_back_until(if context.client.is_refused() {
-        cluster.now_ns() + HOLD_BACK_NS.0
+        cluster.now_ns() + HOLD_BACK_FOR_RETRY_NS
     } else {
         0
     });

@@ -20,11 +20,12 @@ use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How many streams are read at once at first, and once the answers are long.
+/// How many streams are read at once in the first chunk, and after long answers.
 const FIRST_STREAMS: usize = 16;
 /// How many streams are read at once while the answers are short.
 const MAX_STREAMS: usize = 256;
 
+/// Sends the attempts of one blocking request, whose command is `row` with `args`.
 pub(super) struct Attempts<'a, 'p> {
     pending: &'a mut PendingRequest<'p>,
     row: &'static Row,

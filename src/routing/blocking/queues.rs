@@ -25,10 +25,13 @@ pub(super) struct Queues<'a> {
     net: &'a Net,
     id: WaitId,
     db: usize,
+    /// Whether all its keys lie in one partition, so that it answers a promise with a single attempt.
     pub(super) is_prompt: bool,
+    /// The nodes that have been asked, and must be told when it leaves.
     visited: VecSet<NodeId>,
     /// The [`Question::Next`] that each node has yet to answer.
     open: Vec<OpenQuestion<'a>>,
+    /// The delay after the next unusable answer.
     delay: Duration,
 }
 
@@ -91,7 +94,7 @@ impl<'a> Queues<'a> {
         all
     }
 
-    /// Sees to it that the node of each key has an open question about it. Call this again with each new map.
+    /// Makes sure that the node of each key has an open question about it. Call this again with each new map.
     pub(super) fn ask_for_next(&mut self, keys: &[Awaited]) {
         let mut shares = self.shares(keys);
         self.open.retain(|open| shares.get(&open.node).is_some_and(|keys| places(keys) == open.places));
@@ -123,6 +126,7 @@ impl<'a> Queues<'a> {
         if self.open.len() < before { Poll::Ready(ready) } else { Poll::Pending }
     }
 
+    /// Groups `keys` by their primary.
     fn shares(&self, keys: &[Awaited]) -> KeysByNode {
         let mut shares = KeysByNode::new();
         for awaited in keys {

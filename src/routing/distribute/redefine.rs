@@ -1,8 +1,10 @@
-//! Changes of the sharding, the caches or the upstream mode, in a cluster. No key may be written until all nodes know of them.
+//! Changes of the sharding, the caches or the upstream mode, in a cluster. No key may be written until all nodes know
+//! of the change.
 //!
-//! A database with keys changes its sharding by way of a region with the empty prefix: while that has all keys, the directive
-//! does not matter. Such a change, like the drop of a cache, takes several steps. So it first takes the cluster's turn
-//! (`regions/turn.rs`), and another node finishes it if this one cannot.
+//! To change the sharding of a database with keys, these are first gathered into a region with the empty prefix. While
+//! that has all keys, the directive has no effect on where they lie, and can be changed safely. Such a change, like the
+//! drop of a cache, takes several steps. So it first takes the cluster's turn (`regions/turn.rs`), and another node
+//! finishes it if this one cannot.
 
 use crate::broadcast::settings;
 use crate::cluster::metadata;
@@ -135,7 +137,8 @@ impl Redefining<'_> {
             Ok(outcome) => outcome,
             Err(Halt::Refused(why)) => self.error(&(self.how.refusal)(self.args, &why)),
         };
-        // A client must not be refused a change that another node may yet make.
+        // Give up the turn before replying. While it is recorded, another node may still make the change, so a refusal
+        // could be wrong.
         if let Some(turn) = self.turn
             && turn.give_up().await.is_err()
         {

@@ -14,12 +14,13 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
 /// Maximum failed attempts per round. The next round begins with those that it left out.
-const TRIES: usize = 64;
+const MAX_FAILURES: usize = 64;
 
+/// The waiting requests of all connections of one link.
 #[derive(Default)]
 pub(super) struct Backlog {
     queue: VecDeque<Deferred>,
-    /// How many each connection has.
+    /// The number of requests in `queue` for each connection.
     counts: HashMap<u64, usize>,
 }
 
@@ -71,18 +72,18 @@ impl Peer {
         });
     }
 
-    /// Refuses the requests that are `meant`.
-    fn withdraw(&mut self, meant: impl Fn(&Deferred) -> bool) {
-        while let Some(at) = self.backlog.queue.iter().position(&meant)
+    /// Removes and refuses the waiting requests for which `is_selected` is true.
+    fn withdraw(&mut self, is_selected: impl Fn(&Deferred) -> bool) {
+        while let Some(at) = self.backlog.queue.iter().position(&is_selected)
             && let Some(Deferred { client, sender, frame, .. }) = self.backlog.queue.remove(at)
         {
-            self.waits_less(client);
+            self.note_dequeued(client);
             sender.refuse(frame.id, "cancelled");
         }
     }
 
-    /// Counts one waiting request less for a connection.
-    fn waits_less(&mut self, client: u64) {
+    /// Notes that a request of a connection has left the backlog. With its last one, its fetches are dropped.
+    fn note_dequeued(&mut self, client: u64) {
         if let Entry::Occupied(mut count) = self.backlog.counts.entry(client) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -109,6 +110,7 @@ fn is_attempt(header: &RequestHeader, bytes: &[u8]) -> bool {
         && read_request(bytes).is_some_and(|request| blocking::asks_to_wait(request.as_args()))
 }
 
+/// Retries the requests in the backlog, round by round, until it is empty.
 async fn work_off(this: Rc<RefCell<Peer>>) {
     let worker = Rc::clone(&this.borrow().worker);
     loop {
@@ -120,21 +122,23 @@ async fn work_off(this: Rc<RefCell<Peer>>) {
         let mut peer = this.borrow_mut();
         // Connections whose request still cannot run: their later requests wait.
         let mut stuck = peer.running.clone();
-        let (mut tries, mut tried) = (0, VecDeque::new());
+        let mut failures = 0;
+        // The requests of stuck connections. They go behind those that this round leaves out.
+        let mut tried = VecDeque::new();
         for _ in 0..peer.backlog.queue.len() {
             let Some(mut deferred) = peer.backlog.queue.pop_front() else { return };
             locked::renew_horizon(&worker.state, &mut deferred.horizon);
             if stuck.contains(&deferred.client) {
                 tried.push_back(deferred);
-            } else if tries == TRIES {
+            } else if failures == MAX_FAILURES {
                 peer.backlog.queue.push_back(deferred);
             } else if peer.try_again(&this, &deferred) == Tried::Done {
-                peer.waits_less(deferred.client);
+                peer.note_dequeued(deferred.client);
                 peer.end_batch(&deferred.sender);
                 // Requests behind a paused script wait, too.
                 stuck.extend(peer.running.get(&deferred.client));
             } else {
-                tries += 1;
+                failures += 1;
                 stuck.insert(deferred.client);
                 tried.push_back(deferred);
             }

@@ -11,7 +11,8 @@ use arrayvec::ArrayVec;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// After so many requests, or bytes of answers, the link looks whether the peer reads them.
+/// Maximum requests, and bytes of answers, per call of [`take`]. In between, the link checks that the peer reads its
+/// answers.
 const MAX_REQUESTS: usize = 64;
 const MAX_ANSWERED_BYTES: usize = 64 << 10;
 
@@ -22,7 +23,7 @@ pub(crate) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &mut Bundl
     bundle.pass(end);
 }
 
-/// Returns where the last request that it has taken ends.
+/// Does the work of [`take`]. Returns the offset in the bundle at which the last request that it has taken ends.
 fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usize {
     let (peer, bytes) = (&mut *this.borrow_mut(), bundle.bytes());
     let is_whole = || bundle.requests().take(MAX_REQUESTS).all(|(_, at)| at.len() > RequestHeader::OWN_LEN);
@@ -33,7 +34,8 @@ fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usiz
     let worker = Rc::clone(&peer.worker);
     let db = (shared.db as usize).min(worker.state.keyspace.max_databases() - 1);
     let protocol = if shared.kind == Kind::Memcached { Protocol::Memcache } else { Protocol::Resp };
-    let (mut ids, mut inputs) = (ArrayVec::<u64, MAX_REQUESTS>::new(), ArrayVec::<_, MAX_REQUESTS>::new());
+    let mut ids = ArrayVec::<u64, MAX_REQUESTS>::new();
+    let mut inputs = ArrayVec::<_, MAX_REQUESTS>::new();
     for (id, at) in bundle.requests().take(MAX_REQUESTS) {
         ids.push(id);
         inputs.push(Input { range: at.start + RequestHeader::OWN_LEN..at.end, protocol, db });

@@ -20,7 +20,7 @@ pub(super) struct Held {
     bytes: Arc<AtomicUsize>,
 }
 
-/// A part of [`Held::bytes`].
+/// Counts `bytes` in [`Held::bytes`] until it is dropped.
 pub(super) struct Counted {
     sum: Arc<AtomicUsize>,
     bytes: usize,
@@ -86,8 +86,9 @@ impl Held {
 
 impl Group {
     async fn send(mut self, worker: Rc<Worker>, sender: Sender, counted: Counted) {
-        let (is_confirmed, mut start) = (are_confirmed(&worker, &mut self.waits).await, 0);
+        let is_confirmed = are_confirmed(&worker, &mut self.waits).await;
         drop(counted);
+        let mut start = 0;
         for (id, end) in self.ends {
             let answer = &self.bytes[std::mem::replace(&mut start, end)..end];
             if is_confirmed { sender.reply_in_burst(id, answer) } else { sender.lose(id) }

@@ -46,7 +46,9 @@ fn arguments<'p>(state: &State, payload: &'p [u8]) -> Vec<(u8, &'p [u8])> {
     if header.kind == Kind::Memcached {
         return Vec::from_iter(staging::of_memcached(&sharding, db, rest));
     }
-    let (mut parser, limits, mut found) = (RequestParser::new(), routing::limits(state), Vec::new());
+    let mut parser = RequestParser::new();
+    let limits = routing::limits(state);
+    let mut found = Vec::new();
     while let Ok(Some(parsed)) = parser.parse(rest, &limits) {
         for (partition, arg) in staging::of_request(&sharding, db, parser.args(rest)) {
             // The same bytes, without the borrow of the parser.

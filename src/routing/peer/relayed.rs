@@ -1,12 +1,12 @@
-//! Adds up the long answers to each pipeline of a peer. The peer keeps them all until the last has come, so a pop has to know
-//! how much is ahead of its own reply (`reply::Delivery`).
+//! Adds up the long answers to each pipeline of a peer. The peer keeps them all in memory until the last has arrived.
+//! So before a pop removes an element, it has to know how many bytes precede its own reply (`reply::Delivery`).
 
 use crate::process::uptime_ns;
 use std::collections::BTreeMap;
 
 /// Nothing tells this node that a pipeline has ended, so its sum is forgotten after so long.
 const KEPT_NS: u64 = 2_000_000_000;
-/// Smaller sums are kept only while the requests of their pipeline follow each other.
+/// A sum up to this size is dropped when a request of another connection comes between those of its pipeline.
 const KEPT_BYTES: usize = crate::memory::SMALL_REPLY_BYTES;
 
 #[derive(Default)]

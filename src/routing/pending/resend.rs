@@ -23,17 +23,18 @@ use std::cell::LazyCell;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// A further wave has at most so many requests, and so many more for each that was answered since the last. If every request made its
-/// node refuse the rest, sending all again would take quadratic time.
+/// Size limit of each resent wave after the first. Without a limit, resending would take quadratic time if every request
+/// made its node refuse the rest.
 const MIN_SPAN: usize = 32;
+/// How much that limit grows for each request that has been answered since the last wave.
 const SPAN_PER_ANSWER: usize = 8;
 
 /// Sends the requests of one wave again, or the parts of one request.
 #[derive(Default)]
 pub(in crate::routing) struct Resender {
-    /// Those of the parts that had not been sent before. Their records are kept until this is dropped.
+    /// The numbers of the parts that were sent for the first time. Their records are kept until this is dropped.
     numbers: Vec<Numbers>,
-    /// How many requests or parts were left at the last time.
+    /// How many requests or parts were unanswered when the last wave was sent.
     left: Option<usize>,
 }
 
@@ -244,8 +245,9 @@ impl Slot<'_> {
     }
 }
 
-/// The unanswered scripts of a wave. A request may have been put into their wave because one node would run them all in order
-/// (`engine/place/waves.rs`). Under a new map, it may pass them at another node only as bulk loading.
+/// The unanswered scripts of a wave. A request may share their wave only because one node was to run them all in order
+/// (`engine/place/waves.rs`). Under a new map it may go to another node, and could overtake them. That is allowed only
+/// for bulk loading.
 #[derive(Default)]
 struct Scripts {
     /// The target of the latest.
@@ -266,10 +268,13 @@ impl Scripts {
         let may_pass = self.latest.is_none() || self.node == Some(node) || is_bulk;
         if let Some(called) = called {
             if self.latest.replace(slot.part.target).is_none() {
-                (self.node, self.called) = (Some(node), Some(called.to_vec()));
+                self.node = Some(node);
+                self.called = Some(called.to_vec());
             } else {
                 self.node.take_if(|common| *common != node);
-                self.called.take_if(|_| !is_same);
+                if !is_same {
+                    self.called = None;
+                }
             }
         }
         may_pass

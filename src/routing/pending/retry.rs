@@ -65,6 +65,7 @@ impl PendingRequest<'_> {
         let worker = self.worker;
         let cluster = &worker.state.cluster;
         let mut is_retry = false;
+        // Whether the latest refusal has proved that no attempt has run.
         let mut has_not_run = false;
         // Whether an answer of this node may be dropped, so that the part waits for memory and runs again.
         let mut may_wait =
@@ -96,7 +97,8 @@ impl PendingRequest<'_> {
             if asked.is_none() && run.attempt.before == 0 {
                 run.version = seen;
             }
-            // Nothing follows a part that leaves alone. The later requests were refused with it, or do not change what it reads.
+            // Only the attempt that was sent with the pipeline can be overtaken by its later requests. By the time of a
+            // retry, these have been refused with it, or do not change what it reads.
             let later = if asked.is_some() { self.later } else { &[] };
             let answer = match asked.take() {
                 Some(asked) => asked.answer(worker, part, &mut self.client.report).await,
@@ -147,6 +149,7 @@ impl PendingRequest<'_> {
                 self.client.request.has_dropped_answer = true;
                 Box::pin(self.await_memory(bytes)).await;
             }
+            // A replica has not answered, so ask the primary at once.
             if std::mem::take(&mut run.reads_copy) {
                 continue;
             }
@@ -192,7 +195,7 @@ impl PendingRequest<'_> {
                     return self.unknown(part, Cause::Unserved);
                 }
                 self.note_failure(Failure::Unserved);
-                // A client that this node has let go may still listen.
+                // A client that this node has closed may still be reading, and gets the usual error.
                 let has_left = || !self.client.shared.is_closed() && self.client.shared.has_hung_up();
                 if self.is_given_up(part) && cluster.has_lease() && has_left() {
                     return self.fail(part, ABANDONED);
@@ -212,7 +215,8 @@ impl PendingRequest<'_> {
         }
     }
 
-    /// Whether `part` must no longer be sent. A consumer that has only stopped sending may still ask for a job that it has popped.
+    /// Whether `part` must no longer be sent, as its client has given up. A read is still sent for a client that has
+    /// only closed its sending side: it may be fetching the data of a job that it has popped.
     fn is_given_up(&self, part: &Part) -> bool {
         let client = &self.client.shared;
         client.has_given_up() && !(client.has_withdrawn() && part_only_reads(part))
@@ -360,7 +364,7 @@ impl Asked {
         answer.as_ref().err().cloned()
     }
 
-    /// What stands for a piece of a part that has failed.
+    /// A copy of this failed attempt with the same error, for one of the pieces into which its part is split.
     pub(super) fn with_same_error(&mut self) -> Asked {
         let error = self.error().expect("an answered part is not split");
         Asked { reply: self.reply.failed(error), ..*self }

@@ -49,7 +49,8 @@ impl PendingRequest<'_> {
     /// Gets the answer to a part of several keys by asking for each key separately.
     pub(in crate::routing) async fn resolve_each(&mut self, part: &Part) -> Vec<u8> {
         let parts = split_by_key(self.request, part);
-        // No later change can pass these pieces. But a WATCH has to know that later reads may have been answered.
+        // Later changes cannot overtake these pieces, so they need not be considered. A WATCH keeps them, as it has to
+        // know whether later reads may have been answered.
         let later = self.later;
         self.later = if self.request.begins_watch() { later } else { &[] };
         let mut answers = self.resolve_all(&parts, &mut unsent(&parts), None).await;

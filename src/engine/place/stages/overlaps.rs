@@ -1,4 +1,5 @@
-//! Finds the first request that would notice being in one transaction with those before it. That takes a common key, and one of these:
+//! Finds the first request that would behave differently if it ran in one transaction with those before it. That
+//! happens only if they share a key, and for one of these reasons:
 //!
 //! - A transaction does not see the TTLs that its cache has given meanwhile, and may write a key that it has deleted or found missing in
 //!   spite of a tombstone (`engine/keys/cached/runs.rs`).
@@ -30,7 +31,7 @@ pub(crate) struct Overlaps<'s> {
 #[derive(Clone, Copy, Default)]
 struct Used {
     is_changed: bool,
-    /// They have done anything but store a value.
+    /// True if any of them has done more than store a value, and so may have deleted the key or found it missing.
     may_be_known_missing: bool,
 }
 
@@ -42,7 +43,8 @@ impl<'s> Overlaps<'s> {
         Overlaps { state, db: caller.db, is_tracking: caller.caches, has_rules, earlier: HashMap::new() }
     }
 
-    /// Adds the next request, which has these `commands`. Returns false if it would notice.
+    /// Adds the next request, which has these `commands`. Returns false if it must not be combined with the earlier
+    /// ones.
     pub(crate) fn add<'a>(&mut self, commands: impl Iterator<Item = Args<'a>>) -> bool {
         if !self.is_tracking && !self.has_rules {
             return true;
@@ -75,7 +77,7 @@ impl<'s> Overlaps<'s> {
         true
     }
 
-    /// Whether the rules for `key` would treat a command differently.
+    /// Whether the cache's rules for `key` would treat a command differently in the combined transaction.
     fn would_notice(&self, command: &Command, args: Args, key: &[u8]) -> bool {
         let Some(used) = self.earlier.get(&fingerprint(self.db, key)) else { return false };
         let (rules, is_script) = (self.state.caches.rules_for(self.db, key), runs_script(command));

@@ -11,7 +11,8 @@ use crate::state::transaction::fingerprint;
 /// A batch with so many waves takes no further request.
 pub(crate) const MAX_WAVES: u16 = 256;
 
-/// The first wave in which the change in `raw`, which is for this `partition`, follows the changes of other keys that it has to follow.
+/// The earliest wave for the change in `raw` to this `partition`, given the earlier changes that it has to wait for if
+/// it is a signal.
 pub(crate) fn of_change(context: &mut RequestContext, raw: &[u8], partition: u8) -> u16 {
     let Some(kind) = Kind::of_item(context.state, context.client.db, raw) else { return 0 };
     let own = own_changes_beside(context.client, Some(partition));
@@ -35,10 +36,10 @@ pub(crate) fn note_own_change(context: &mut RequestContext, raw: &[u8], partitio
     }
 }
 
-/// The wave of a request that is about to be forwarded in these `parts`, in this `wave` at the earliest.
+/// The wave of a request that is about to be forwarded in these `parts`. It is at least `wave`.
 pub(crate) fn of_forwarded(context: &mut RequestContext, parts: &[Part], mut wave: u16) -> u16 {
     let (state, db, waves) = (context.state, context.client.db, &mut context.client.pipeline.waves);
-    // From now on, later requests for this node have to line up too.
+    // After a deferred request, later ones for this node have to be forwarded too, so that they do not overtake it.
     waves.has_wide |= wave > 0;
     let changes = parts.iter().any(|part| !part.is_repeatable);
     if !waves.has_wide || (!changes && waves.last == 0) {
@@ -56,7 +57,11 @@ pub(crate) fn of_forwarded(context: &mut RequestContext, parts: &[Part], mut wav
 
 /// The fingerprint of the key of the request in `raw`, if it names exactly one.
 pub(super) fn only_key(state: &State, db: usize, raw: &[u8]) -> Option<u64> {
-    let (mut last, mut count) = (None, 0);
-    memcache::each_key(state, raw, |key| (last, count) = (Some(fingerprint(db, key)), count + 1));
-    last.filter(|_| count == 1)
+    let mut last = None;
+    let mut count = 0;
+    memcache::each_key(state, raw, |key| {
+        last = Some(fingerprint(db, key));
+        count += 1;
+    });
+    if count == 1 { last } else { None }
 }

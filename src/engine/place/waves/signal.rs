@@ -16,15 +16,17 @@ use shoal_protocol::resp::Args;
 /// A request counts as the last of its pipeline if at most so many bytes follow it. That allows for a PING, or a no-op of memcached.
 const MAX_TRAILING_BYTES: usize = 24;
 
-/// What a change is to later signals.
+/// The kind of a change. A signal waits for earlier changes of other kinds, but not for those of its own.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
+    /// It is no signal.
     #[default]
     Plain,
-    /// It waits for all changes.
+    /// It waits for all changes, even those of this kind.
     Strict,
-    /// It does not wait for those by the same command, or the same script. They count as bulk loading.
+    /// The command with this id. Repeated calls count as bulk loading, so they do not wait for each other.
     Command(usize),
+    /// The same for the script with this fingerprint.
     Script(u64),
     /// The same for memcached's deletions.
     Deletion,
@@ -63,7 +65,7 @@ impl Kind {
             is_one(state, db, row.command, *args)
                 && (commands.len() == 1 || row.command.group != Group::PubSub)
         });
-        // One that replaces a list counts as a push.
+        // Prefer a push to a deletion, so that a transaction that replaces a list counts as a push.
         let &(row, args) = signals.min_by_key(|(row, _)| !row.command.flags.has(flag::SIGNAL))?;
         if state.cluster.orders_all_writes(db) || (commands.len() > 1 && only_key(db, commands).is_none()) {
             return Some(Kind::Strict);
