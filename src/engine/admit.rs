@@ -48,7 +48,7 @@ impl From<CmdError> for Stop {
     }
 }
 
-/// Decides on a request, whose row may have been `found` already.
+/// Decides whether a request may run. `found` is its row, if the caller has looked that up already.
 #[inline(always)]
 pub(super) fn request(
     context: &mut RequestContext,
@@ -106,7 +106,7 @@ fn check(
 ) -> Result<&'static Row, Stop> {
     let is_over = features.any(Features::MEMORY) && memory::is_over(context);
     let is_full = is_over && !memory::evict_before(context, found)?;
-    // Eviction takes time.
+    // Eviction takes time, so the features may have changed meanwhile.
     let features = if is_over {
         context.features().with(Features::PROCESS_LIMIT, process::is_concerned(args))
     } else {
@@ -163,7 +163,8 @@ fn check(
     }
     if is_full || features.any(Features::QUOTAS) {
         let admitted = memory::admit(context, command, args, is_full);
-        // Earlier requests that wait for their wave may free memory here.
+        // Earlier requests of the pipeline that are still waiting for their wave may free memory here, so retry after
+        // them.
         if admitted.is_err() && context.client.pipeline.waves.last > 0 {
             return Err(Stop::Hold(Flow::Contended));
         }
@@ -227,8 +228,8 @@ fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
-/// Closes the connection of an HTTP client before it runs anything more, and without a word: the web page could
-/// read replies to what came before.
+/// Closes the connection of an HTTP client before it runs anything more. No reply is sent, not even to its earlier
+/// requests, as the web page could read those.
 #[cold]
 fn refuse_http(context: &mut RequestContext) -> Flow {
     tracing::warn!(

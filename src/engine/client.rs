@@ -1,8 +1,8 @@
 //! A connection's own state, as commands see and change it.
 //!
-//! What it remembers is apart from who it is (`caller.rs`), and from the state of its request in flight (`request.rs`).
-//! A request that runs after later ones were read has a client of its own (`requester.rs`).
-//! All this belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
+//! This file has what it remembers between requests. `caller.rs` says who it is, and `request.rs` has the state of its
+//! request in flight. A request that runs after later ones were read gets a client of its own (`requester.rs`). All
+//! this belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
 
 mod caller;
 pub mod client_filter;
@@ -112,7 +112,9 @@ pub enum Ending {
 pub(crate) enum Login {
     /// It acts for this node, its program or another node, and needs no user.
     Exempt,
+    /// The node had the current users.
     Confirmed,
+    /// The node may have missed a change. The connection is closed if its user has lost a password or a right.
     Provisional,
 }
 
@@ -170,11 +172,11 @@ pub struct Client {
     pub pipeline: Pipeline,
     /// What must hold before the replies written so far may be sent.
     pub conditions: Conditions,
-    /// Which replies these are.
+    /// The replies that wait for these conditions.
     pub(crate) unconfirmed: Unconfirmed,
     /// What a forwarded request has done, for its client's node to count.
     pub(crate) report: Report,
-    /// How many they are, and when they arrived.
+    /// The number of unanswered requests, and when they arrived.
     pub(crate) stopwatch: Stopwatch,
 
     /// Whether it is being closed.
@@ -297,7 +299,7 @@ impl Client {
         self.peer().is_some_and(|peer| peer.refused)
     }
 
-    /// Whether the requests that a peer has sent behind this one must not run before it has the answer.
+    /// Whether the peer's later requests must not run before it has this answer, as this request may be sent again.
     pub(crate) fn bars_followers(&self) -> bool {
         self.peer().is_some_and(|peer| peer.refused || peer.is_unrecorded)
     }
@@ -359,8 +361,8 @@ impl Client {
         }
     }
 
-    /// Records that the running command has ended subscriptions or flushed keys: messages that were sent before
-    /// precede its reply.
+    /// Call this when the running command ends subscriptions or flushes keys. Messages that are already in the client's
+    /// inbox are then sent before the command's reply.
     pub fn hear_less(&mut self) {
         self.request.hears_less = self.shared.has_mail();
     }
@@ -420,8 +422,8 @@ impl Client {
         }
     }
 
-    /// Whether a request that is to run here might overtake a forwarded one. Ask after a look at the roles of its
-    /// partitions.
+    /// Whether a request that is to run here might overtake a forwarded one. Call this after reading the roles of the
+    /// request's partitions, so that a change of the map in between is noticed.
     #[inline]
     pub(crate) fn would_overtake(&self, state: &State) -> bool {
         let is_outdated = || {

@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const RESYNC_INTERVAL_NS: u64 = 100_000_000;
 /// How long the counter is trusted without a reading of the system's clock, in ns. It may have jumped, if a
 /// virtual machine was moved or the counters of two processors differ.
-const BELIEF_TIMEOUT_NS: u64 = 2 * RESYNC_INTERVAL_NS;
+const COUNTER_TIMEOUT_NS: u64 = 2 * RESYNC_INTERVAL_NS;
 /// Reading the system's clocks takes less than this unless the thread is interrupted, in ns.
-const SETTING_NS: u64 = 20_000;
+const MAX_READING_NS: u64 = 20_000;
 
 /// A worker's clock: a reading of the monotonic clock, and the Unix time that goes with it.
 pub struct Clock {
@@ -37,9 +37,10 @@ pub struct Clock {
 impl Clock {
     /// A clock set to the node's time.
     pub fn new() -> Clock {
-        let read = || (both(), time::changes(), unix_ns());
+        let read = || (uptime_and_ticks(), time::changes(), unix_ns());
         // If the thread is interrupted between the readings, this clock would be ahead of the others by that time.
-        let undisturbed = (0..4).map(|_| read()).find(|((now_ns, _), ..)| uptime_ns() - now_ns < SETTING_NS);
+        let undisturbed =
+            (0..4).map(|_| read()).find(|((now_ns, _), ..)| uptime_ns() - now_ns < MAX_READING_NS);
         let ((now_ns, base_ticks), changes, base_unix_ns) = undisturbed.unwrap_or_else(read);
         let unix_ms = base_unix_ns / 1_000_000;
         Clock { unix_ms, now_ns, base_ns: now_ns, base_unix_ns, changes, base_ticks, tick: 0 }
@@ -86,7 +87,7 @@ impl Clock {
         passed
     }
 
-    // `make instructions` leaves this out by its name, in the tests' build.
+    // Not inlined in the test build, so that `make instructions` can exclude it from its counts by name.
     #[cfg_attr(debug_assertions, inline(never))]
     #[cfg_attr(not(debug_assertions), inline)]
     fn read_ns(&self) -> u64 {
@@ -94,7 +95,7 @@ impl Clock {
             Some(base) if self.tick > 0 => {
                 let ticks = ticks().saturating_sub(base);
                 let passed_ns = (u128::from(ticks) * u128::from(self.tick)) >> 32;
-                if passed_ns < u128::from(BELIEF_TIMEOUT_NS) {
+                if passed_ns < u128::from(COUNTER_TIMEOUT_NS) {
                     self.base_ns + passed_ns as u64
                 } else {
                     uptime_ns()
@@ -129,7 +130,7 @@ fn ticks() -> u64 {
 }
 
 /// The monotonic clock in ns and, if usable, the processor's counter at the same moment.
-fn both() -> (u64, Option<u64>) {
+fn uptime_and_ticks() -> (u64, Option<u64>) {
     /// Two counter readings less than this far apart count as the same moment: about a microsecond.
     const MOMENT: u64 = 3000;
     for _ in 0..4 {

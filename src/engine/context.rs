@@ -18,12 +18,14 @@ use shoal_protocol::resp::Output;
 pub enum Flow {
     /// Continue with the next request.
     Next,
-    /// Nothing was done, as a lock was taken: let others run and call again with the same request.
+    /// The request cannot go on yet: let others run and call again with the same request. For example, a partition is
+    /// locked, earlier requests are unanswered, or the request runs in slices and has only finished one.
     Contended,
     /// Nothing was done, as a script may run for long: call again on a separate stack, where it can pause.
     OnStack,
-    /// Nothing was done, as a distributed transaction has locked its keys, or these are being fetched from
-    /// upstream: call again once the client's fetches have ended or, without any, once locks are released.
+    /// Nothing was done, as the request has to wait: for keys that a distributed transaction has locked or that are
+    /// being fetched from upstream, or for memory, the disk or another thread. Call again once the client's fetches
+    /// have ended or, without any, once locks are released.
     Reserved,
     /// Nothing was done, as CLIENT PAUSE holds such requests: call again after the pause.
     Paused,
@@ -62,7 +64,7 @@ impl<'s> RequestContext<'s, '_> {
         {
             return node;
         }
-        with_those_of(client, node)
+        with_client_features(client, node)
     }
 
     /// The keys in the `held` partitions, as the connection sees them. `routed` is what routing has already
@@ -71,7 +73,8 @@ impl<'s> RequestContext<'s, '_> {
     pub fn keys(&self, held: Held<'s>, routed: Routed) -> Keys<'s> {
         let client = &*self.client;
         let mut keys = Keys::new(self.state, self.stats, held, routed, client.db, self.clock.unix_ms);
-        (keys.no_touch, keys.author) = (client.no_touch, client.author);
+        keys.no_touch = client.no_touch;
+        keys.author = client.author;
         if client.imports && self.state.keeps_expired() {
             keys.see_expired();
         }
@@ -86,7 +89,7 @@ impl<'s> RequestContext<'s, '_> {
 }
 
 #[inline(never)]
-fn with_those_of(client: &Client, node: Features) -> Features {
+fn with_client_features(client: &Client, node: Features) -> Features {
     node.with(Features::ACL, !client.is_free())
         .with(Features::MULTI, client.multi.is_some())
         .with(Features::SUBSCRIBED, !client.subscriptions.is_empty())

@@ -58,7 +58,8 @@ impl CmdError {
         self.of_script
     }
 
-    /// Whether a command has done nothing because of its cost. A replay is never refused, and would get another result.
+    /// Whether the command was refused because it needs too much memory or time. It must not be replicated then: a
+    /// replay skips these checks, and would get another result.
     pub(crate) fn is_for_cost(&self) -> bool {
         *self == TAKES_TOO_MUCH || *self == NO_ROOM || *self == PATH_TOO_COSTLY
     }

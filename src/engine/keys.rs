@@ -96,10 +96,16 @@ impl Located {
         Located { at: NonNull::from(copy).addr(), ..self }
     }
 
-    /// No key, but a reason to lock `partition`.
+    /// A placeholder that matches no key, and only causes `partition` to be locked.
     pub(crate) fn of_partition(partition: u8) -> Located {
-        let (seen, at) = (Place::NOWHERE, NonZeroUsize::MAX);
-        Located { partition, hash: 0, held_at: 0, seen, at, len: usize::MAX }
+        Located {
+            partition,
+            hash: 0,
+            held_at: 0,
+            seen: Place::NOWHERE,
+            at: NonZeroUsize::MAX,
+            len: usize::MAX,
+        }
     }
 
     /// Whether this was made from these very bytes, not from equal bytes elsewhere.
@@ -141,11 +147,12 @@ pub struct Keys<'a> {
     routed: Routed,
     /// The index of the one accessed last.
     at: usize,
-    grows: bool,
+    /// Whether an access may lock a further partition. Only the script with the claim may.
+    may_lock_more: bool,
     /// Whether all keys lie in the only partition that is held.
     is_pinned: bool,
     /// Whether the command is replayed.
-    is_confined: bool,
+    is_replaying: bool,
     /// The version of the map under which the request was sent.
     known: u64,
     /// State that most commands do not need, kept apart so that it costs them nothing.
@@ -157,7 +164,7 @@ pub struct Keys<'a> {
 enum Sight {
     /// Those that have not expired.
     Present,
-    /// Expired ones too: the command has run at another server or at another time, which decides when they go.
+    /// Expired ones too. The command has already run at another server, which decides when keys are removed.
     All,
 }
 
@@ -176,7 +183,7 @@ struct Rare {
     has_pending_write: bool,
     /// Whether it may have changed another database than `db`, which replicas may be reading.
     has_other_databases: bool,
-    /// Whether its partitions have messages of it, which the reply waits for.
+    /// Whether it has left messages with its partitions. The reply waits until these are delivered.
     has_notices: bool,
     /// The large values among its effects so far, which have yet to be copied to the replicas and the log.
     unsent_bytes: usize,
@@ -187,7 +194,7 @@ struct Rare {
     write_stops: Option<crate::state::warm::WriteStops>,
     /// If the held partitions are scratch copies: the keys they contain.
     fetched: Option<Fetched>,
-    /// What a run that may yet be given up has left to do.
+    /// Set while the run may still be undone: the messages and events that it holds back, and its other state.
     tentative: Option<undo::Tentative>,
     /// Removed values that are too large to drop while partitions are locked.
     dead: Vec<Garbage>,
@@ -209,8 +216,8 @@ impl Rare {
         own.get_or_insert_default().compressed.push((partition, db, hash(key)));
     }
 
-    /// Adds to `waits`, and returns the keys that are ready, if any. Drops the values that were too large for that under
-    /// the locks.
+    /// Adds to `waits`, and returns the keys that are ready for blocked clients, if any. Also drops the values that
+    /// were too large to drop under the locks.
     #[inline(never)]
     fn end(self: Box<Self>, waits: &mut Waits) -> Option<Vec<DbKey>> {
         waits.append(self.waits);
@@ -255,9 +262,9 @@ impl<'a> Keys<'a> {
             held,
             routed,
             at: 0,
-            grows: false,
+            may_lock_more: false,
             is_pinned: false,
-            is_confined: false,
+            is_replaying: false,
             known: u64::MAX,
             rare: None,
         }
@@ -268,19 +275,20 @@ impl<'a> Keys<'a> {
     pub fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
         debug_assert!(self.held.is_empty() && self.routed.is_empty());
         debug_assert!(!self.held.spilled() && !self.routed.spilled());
-        // Empty lists own nothing.
+        // Both lists are empty and inline, so their destructors can be skipped without a leak.
         std::mem::forget(std::mem::replace(&mut self.held, Held::from_buf([(key.partition, guard)])));
         std::mem::forget(std::mem::replace(&mut self.routed, Routed::from_buf([key])));
     }
 
-    /// Takes all keys for those of the only partition that is held. A replica needs no more than that to run a
-    /// command, not even to know yet which databases are sharded, or are caches.
+    /// Prepares to replay a command: all keys count as lying in the only held partition, and no rules of caches apply.
+    /// So a replica can run it even before it knows which databases are sharded, or are caches.
     pub(crate) fn confine(&mut self) {
         self.pin();
-        (self.is_confined, self.caches) = (true, 0);
+        self.is_replaying = true;
+        self.caches = 0;
     }
 
-    /// Takes all keys for those of the only partition that is held, wherever the table of regions has them by now.
+    /// Treats all keys as lying in the only held partition, even if the table of regions has moved them since.
     pub(crate) fn pin(&mut self) {
         debug_assert_eq!(self.held.len(), 1);
         self.is_pinned = true;
@@ -323,7 +331,8 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Each step waits for the one before, so it is made for all keys before the next.
+    /// Each load depends on the one before it. So each step is done for all keys before the next, and their cache
+    /// misses overlap.
     fn prefetch_several(&self) {
         let dbs =
             || self.routed.iter().map(|key| (&self.held[key.held_at as usize].1.dbs[self.db], key.hash));
@@ -376,9 +385,9 @@ impl<'a> Keys<'a> {
         self.rare.take()?.end(waits)
     }
 
-    /// Whether keys that have been [unlocked](Keys::unlock) have no memory either, as is usual.
+    /// Whether this owns no heap memory after [`Keys::unlock`], so that it need not be dropped. That is the usual case.
     #[inline(always)]
-    pub(super) fn own_nothing(&self) -> bool {
+    pub(super) fn owns_no_memory(&self) -> bool {
         debug_assert!(self.held.is_empty() && self.rare.is_none());
         !self.held.spilled() && !self.routed.spilled()
     }
@@ -393,7 +402,8 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// A string becomes plain if it is read often. That has to wait until the command is done with it.
+    /// Counts the reads of compressed strings, which are decompressed if they are read often. That cannot be done
+    /// during the command, which still borrows them.
     #[inline(always)]
     pub(crate) fn count_compressed_reads(&mut self) {
         if self.rare.as_ref().is_some_and(|rare| !rare.compressed.is_empty()) {
@@ -456,7 +466,8 @@ impl<'a> Keys<'a> {
         self.entry_at(at, place, touch)
     }
 
-    /// Counts a read of `key`, which was `found` there or does not exist. Only a caller that does not `touch` it may change the entry.
+    /// Counts a hit or miss of `key`, and returns its entry. `found` is the result of [`Keys::place`]. With `touch`,
+    /// the access clock is updated, and the caller must not change the entry.
     #[inline(always)]
     fn count(&mut self, key: &[u8], found: Option<(usize, Place)>, touch: bool) -> Option<&mut Entry> {
         let Some((at, place)) = found else {
@@ -575,7 +586,8 @@ impl<'a> Keys<'a> {
 
     /// Lets the commands that follow see expired keys, and remove none.
     pub(crate) fn see_expired(&mut self) {
-        (self.sight, self.due_ms) = (Sight::All, i64::MIN);
+        self.sight = Sight::All;
+        self.due_ms = i64::MIN;
     }
 
     /// Fixes the time of the commands that follow.
@@ -616,8 +628,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Takes over what must be done about keys that have expired once the partitions are left.
-    fn conclude(&mut self, expiry: Expiry) {
+    /// Keeps what an `expiry` has left for after the unlock: keys that are ready for blocked clients, and values to
+    /// drop.
+    fn finish_expiry(&mut self, expiry: Expiry) {
         if !expiry.ready.is_empty() {
             self.rare().ready.extend(expiry.ready);
         }
@@ -632,7 +645,7 @@ impl<'a> Keys<'a> {
     /// What records the uses of keys in the present database.
     #[inline(always)]
     pub(crate) fn recorder(&self) -> Recorder<'a> {
-        Recorder::of(self.state, self.db).in_replica(self.is_confined)
+        Recorder::of(self.state, self.db).in_replica(self.is_replaying)
     }
 
     // Helpers.
@@ -745,6 +758,6 @@ impl<'a> Keys<'a> {
         let (at, h) = self.enter_at(key);
         let mut expiry = Expiry::new(self.state, self.stats, self.now_ms);
         expiry.remove_key(&mut self.held[at].1, self.db, h, key);
-        self.conclude(expiry);
+        self.finish_expiry(expiry);
     }
 }

@@ -47,11 +47,14 @@ pub(crate) fn footprints_of_bytes(state: &State, raw: &[u8], all: &mut Vec<Footp
 }
 
 /// Calls `visit` with each key of the request of either protocol that is in `raw`.
-pub(crate) fn each_key(state: &State, raw: &[u8], visit: impl FnMut(&[u8])) {
+pub(crate) fn each_key(state: &State, raw: &[u8], mut visit: impl FnMut(&[u8])) {
     let limits = configured_limits(state);
     if raw.first() == Some(&binary::MAGIC) {
         let parsed = binary::RequestParser::new().parse(raw, &limits).ok().flatten();
-        return parsed.as_ref().and_then(|(frame, _)| frame.request.key()).into_iter().for_each(visit);
+        if let Some(key) = parsed.as_ref().and_then(|(frame, _)| frame.request.key()) {
+            visit(key);
+        }
+        return;
     }
     match RequestParser::new().parse(raw, &limits).ok().flatten() {
         Some((Request::Get { keys, .. } | Request::Gat { keys, .. }, _)) => keys.for_each(visit),
@@ -68,7 +71,7 @@ const BINARY_HEADER_BYTES: usize = 24;
 pub(crate) fn is_deletion(raw: &[u8]) -> bool {
     let exptime = match raw {
         [binary::MAGIC, opcode, ..] if DELETE.contains(opcode) => return true,
-        // The extras of a store or a touch end with it.
+        // The expiry is the last four bytes of the extras, which have 8 bytes for a store and 4 for a touch.
         [binary::MAGIC, _, _, _, extras @ (4 | 8), ..] => {
             let bytes = raw.get(..BINARY_HEADER_BYTES + usize::from(*extras)).and_then(<[u8]>::last_chunk);
             bytes.map(|bytes| u32::from_be_bytes(*bytes).into())
@@ -89,12 +92,12 @@ pub(crate) fn is_deletion(raw: &[u8]) -> bool {
         }
     };
     exptime.is_some_and(|exptime| {
-        // Only a Unix time comes out as it went in.
+        // `expires_at` returns its argument unchanged only if that is a Unix time, and not a duration.
         exptime < 0 || (expires_at(exptime, 1) == Some(exptime) && exptime <= unix_ms() / 1000)
     })
 }
 
-/// The part that has the nodes which serve its keys answer the read in `raw`.
+/// The part that forwards the read in `raw` to the nodes that serve its keys now.
 pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
     let mut keys = Vec::new();
     footprints_of_bytes(state, raw, &mut keys);

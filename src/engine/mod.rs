@@ -135,7 +135,8 @@ fn call_by_own_name(
     flow
 }
 
-/// Runs the request that the connection makes of this one; `None` if there is nothing to add.
+/// Runs a request after the connection has added to its arguments ([`Fact::Completed`]); `None` if there is nothing to
+/// add.
 #[inline(never)]
 fn call_completed(context: &mut RequestContext, features: Features, row: &Row, args: Args) -> Option<Flow> {
     let completed = match (row.command.inspect.complete)(context.state, context.client, args) {
@@ -225,7 +226,7 @@ fn under_locks<'s>(
     stages: &impl Stages,
     execute: impl FnOnce(&mut RequestContext<'s, '_>, &mut Keys<'s>) -> Flow,
 ) -> Flow {
-    // Filled in place: moving what has just been stored in parts makes the processor wait.
+    // `lock` fills this in place. Moving a value just after its fields were written would stall the processor.
     let mut keys = context.keys(Default::default(), Routed::new());
     if let Some(flow) = stages.lock(context, row, args, &mut keys) {
         return flow;
@@ -244,8 +245,8 @@ fn under_locks<'s>(
             return unfinished;
         }
     }
-    // A drop would only find that out, at some cost.
-    if keys.own_nothing() {
+    // Skip the destructor if it has nothing to free: its checks would cost every request some instructions.
+    if keys.owns_no_memory() {
         std::mem::forget(keys);
     }
     Flow::Next

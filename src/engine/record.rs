@@ -95,7 +95,7 @@ pub(crate) fn answered(
     }
 }
 
-/// Counts an error reply, whose code a script may have made up.
+/// Counts an error reply. `is_made_up` says that a script has raised it, so its code may be anything.
 pub(crate) fn error(state: &State, stats: &WorkerStats, client: &mut Client, text: &[u8], is_made_up: bool) {
     if client.report.is_on() {
         report::error(client, text, is_made_up);
@@ -157,7 +157,8 @@ pub(super) fn show_scripted(state: &State, db: usize, command: &Command, args: A
     }
 }
 
-/// Whether the client's node shows a request that it gets no report on. It does not know the commands of a script.
+/// Whether the client's node shows this command to the monitors, so that this node must not. It shows the requests that
+/// it forwards, but cannot know the commands of their scripts.
 fn is_shown_elsewhere(context: &RequestContext) -> bool {
     context.client.is_peer() && !context.client.request.in_script
 }

@@ -56,8 +56,8 @@ pub struct Replayer {
     clock: Option<Clock>,
     /// The client whose changes these are.
     pub author: Author,
-    /// Whether it writes effects of its own for what it applies. During a move, a replica may lack the keys that the given
-    /// ones build on, and followers must be told which commands they may run.
+    /// Whether it writes new effects for what it applies, so that the given ones need not be passed on. These may not
+    /// suit a replica that lacks their keys during a move, or a follower, which must be told which commands it may run.
     pub(crate) records: bool,
     /// At a primary: the keys for which commands have woken blocked clients, perhaps without changing them.
     woken: Option<Vec<DbKey>>,
@@ -257,7 +257,9 @@ impl Replayer {
                 Effect::Filed { stamp } => {
                     let partition = &mut *held[0].1;
                     partition.file_under(stamp);
-                    if let Some(own) = partition.replication.as_mut().filter(|_| self.records) {
+                    if self.records
+                        && let Some(own) = &mut partition.replication
+                    {
                         effect::write_filed(own.effects(), stamp);
                     }
                 }
@@ -291,7 +293,8 @@ impl Replayer {
                     state.versions.observe(held[0].0, put.extras.cas);
                     amend(state, &mut held[0].1, &put, in_front, clock.unix_ms);
                 }
-                // Another copy has sent those of a log, or else their subscribers were closed.
+                // Notices in a log are not sent again: another copy has delivered them, or else their subscribers were
+                // disconnected.
                 Effect::Notices(_) if state.snapshots.is_loading() => {}
                 Effect::Notices(effect) => {
                     if let Some(own) = &mut held[0].1.replication {
@@ -319,11 +322,11 @@ impl Replayer {
     ) -> Option<Held<'s>> {
         let row = table::find(args).ok()?;
         if self.records {
-            // The command's own effect would stand for the earlier changes, too.
+            // Write the effects of earlier changes now, or the command's own effect would replace them.
             held[0].1.note_states();
         }
         self.client.db = db;
-        // See `Keys::effect_time`.
+        // A negative time has its bits inverted, and means that the command sees expired keys (`Keys::effect_time`).
         let sees_expired = clock.unix_ms < 0;
         clock.unix_ms = clock.unix_ms.max(!clock.unix_ms);
         let mut keys = Keys::new(state, stats, held, Routed::new(), db, clock.unix_ms);
@@ -386,7 +389,8 @@ fn remove(state: &State, partition: &mut Partition, db: usize, key: &[u8]) {
 /// Removes all keys of database `db`.
 fn clear(state: &State, partition: &mut Partition, db: usize) {
     let table = partition.clear(db);
-    // A flush comes partition by partition, and so does a full sync, which must not cost the others their dictionary.
+    // Forget the dictionary only if this table had all of the database's compressed keys. A full sync also clears
+    // single partitions, and the others still need it.
     if table.savings().keys >= state.compression.savings(Some(db)).keys.max(1) {
         state.compression.forget(db);
     }
@@ -417,7 +421,7 @@ fn amend(state: &State, partition: &mut Partition, put: &Put<'_>, in_front: bool
     let (table, h) = (&mut partition.dbs[put.db], hash(put.key));
     table.set_extras(h, put.key, put.extras, now_ms);
     let Some(entry) = table.find_mut(h, put.key) else { return };
-    // An edit copies a string that a record shares.
+    // Skip an edit that adds nothing: it would copy the string if a record shares it.
     if !put.value.is_empty() {
         // It was a string at the primary.
         let _ = edit(entry, put.value.len(), |text| {

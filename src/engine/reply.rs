@@ -31,7 +31,9 @@ pub(crate) fn bytes_of(element: Element<'_>) -> usize {
 /// Visits the keys of a request whose values may be part of its reply.
 pub(crate) fn visit_returned_keys(command: &Command, args: Args, mut visit: impl FnMut(&[u8])) {
     spec::visit(command, args, &mut |at, usage| {
-        if let Some(key) = args.get(at).filter(|_| usage.contains(&Usage::Access)) {
+        if let Some(key) = args.get(at)
+            && usage.contains(&Usage::Access)
+        {
             visit(key);
         }
     });
@@ -97,7 +99,8 @@ pub(crate) struct Delivery<'s> {
     is_copied: bool,
     /// The bytes of this node's earlier answers that the client's node keeps until it has this one.
     ahead: usize,
-    /// The bytes of the records that the one of this answer would join.
+    /// The bytes of the records for retries that its partition has buffered already. This answer's record would be
+    /// added to them.
     recorded: usize,
     /// Whether the command has already run elsewhere, so that nobody wants the reply.
     is_settled: bool,
@@ -121,7 +124,7 @@ impl<'s> Delivery<'s> {
         self.check_behind(out.len(), bytes)
     }
 
-    /// The same for an output to which so many bytes have been `written`.
+    /// [`Delivery::check_ahead`] for an output that has `written` bytes so far.
     pub(crate) fn check_behind(self, written: usize, bytes: usize) -> Result<(), CmdError> {
         let all = written + bytes;
         // This is stricter than the checks on the reply itself, as callers estimate.
@@ -146,7 +149,7 @@ impl<'s> Delivery<'s> {
             return true;
         }
         let cluster = &self.state.cluster;
-        // Each node may have answered as much of the pipeline.
+        // Assume that every other node has answered as many bytes of the pipeline as this one.
         let nodes = if self.ahead > 0 { cluster.local_map().serving_nodes().count() } else { 0 };
         let all = bytes + nodes * self.ahead;
         let fits = all <= memory::ALWAYS_ALLOWED || self.state.fits_at(self.node, Copies::Reply, all);

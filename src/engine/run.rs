@@ -1,5 +1,6 @@
-//! The stage that locks the partitions of a request and runs its command: alone, in a transaction (`multi.rs`, `exec.rs`), in a
-//! script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`, `dump.rs`, `ahead.rs`), or once a key is ready (`blocking.rs`).
+//! The stage that locks the partitions of a request and runs its command: alone, in a transaction (`multi.rs`,
+//! `exec.rs`), in a script (`scripted.rs`, `script_run.rs`), in slices (`sliced.rs`, `ahead.rs`), or once a key is
+//! ready (`blocking.rs`).
 //!
 //! A request waits only briefly for its locks. If it does not get all, nothing is done, and the request is called again.
 
@@ -54,6 +55,7 @@ pub(super) fn lock<'s>(
             *keys = context.keys(held, if let Needs::Keys(routed) = needs { routed } else { Routed::new() });
         }
     }
+    // If the sharding has changed meanwhile, these may be the wrong partitions.
     (state.keyspace.sharding_stamp() != stamp).then_some(Flow::Contended)
 }
 
@@ -106,7 +108,7 @@ pub fn command<'s>(context: &mut RequestContext<'s, '_>, row: &'static Row, args
     let (mark, began_ns) = (context.out.mark(), context.clock.now_ns());
     context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
     if let Err(error) = execute(context, row, args, keys) {
-        // It runs again, and counts then.
+        // The script will run again, and is counted then.
         if keys.has_strayed() {
             return;
         }
@@ -147,7 +149,8 @@ pub(crate) fn execute<'s>(
         }
         Err(refusal) => Err(refusal.into()),
     };
-    // It may have removed an expired key. A replica that ran it for that would run it in full.
+    // A refused command may still have removed an expired key. Replicate that as a state: a replica is never refused,
+    // so it would run the whole command.
     if result.as_ref().is_err_and(CmdError::is_for_cost) {
         keys.note_states();
     }
@@ -178,7 +181,7 @@ pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>>
 }
 
 fn enter_several<'a>(keyspace: &'a Keyspace, routed: &mut [Located]) -> Option<Held<'a>> {
-    // Taking a lock waits for memory, and keeps the processor from loading the next one meanwhile.
+    // Prefetch all locks first. Taking one waits for its cache line, and the processor cannot load the next meanwhile.
     routed.iter().for_each(|key| keyspace.prefetch_lock(key.partition));
     let wanted: PartitionSet = routed.iter().map(|key| key.partition).collect();
     let held = keyspace.try_enter_all(wanted.iter())?;

@@ -11,10 +11,10 @@ use shoal_protocol::resp::{Args, Output};
 /// The default of COUNT.
 const COUNT: usize = 10;
 
-/// The bits of a cursor over partitions that tell after how many moves of keys it was made. The partition and the position in
-/// it lie below them. Together they fit into the floating-point numbers of JavaScript and Lua.
+/// The bits of a SCAN cursor that say how often keys had moved between partitions when it was made. The partition and
+/// the position in it lie below them. All bits together fit into a double, as JavaScript and Lua need.
 pub(crate) const MARKS: u64 = 0xFFF << 40;
-/// The last bit that fits as well. It is set once a move has made the scan begin again.
+/// The highest bit that still fits into a double. It is set once a move has made the scan start over.
 pub(crate) const RESTARTED: u64 = 1 << 52;
 /// The bits of the partition and the position in it.
 pub(crate) const POSITION: u64 = (1 << 40) - 1;

@@ -83,7 +83,8 @@ pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
         if row.only_key == 0 && peer.cover.is_some() {
             place::end_whole(context);
         } else if row.only_key == 0 && row.is(Fact::Watches) {
-            // Its answer needs no record, as the watch fails anyway if a replica takes over. But replicas that read must have its version.
+            // The answer to WATCH needs no record and need not wait for replicas, as the watch fails anyway after a
+            // failover. But if replicas answer reads, they must have the watched version first.
             if context.state.cluster.read_leases.are_granted_in(keys.db) {
                 return release(context, keys);
             }
@@ -138,16 +139,17 @@ pub(super) fn end_caching(context: &mut RequestContext, row: &Row) {
     }
 }
 
-/// The reply to one request: where it begins in the output, and among the forwarded requests.
+/// Where the reply to one request begins, so that it can be dropped again.
 pub(super) struct Reply {
     mark: Mark,
-    asked: usize,
+    /// How many requests had been forwarded before it.
+    forwarded_before: usize,
 }
 
 impl Reply {
     #[inline(always)]
     pub(super) fn begin(context: &RequestContext) -> Reply {
-        Reply { mark: context.out.mark(), asked: context.client.pipeline.forwarded.len() }
+        Reply { mark: context.out.mark(), forwarded_before: context.client.pipeline.forwarded.len() }
     }
 
     /// Drops it if the client does not want it (CLIENT REPLY). The answers to subscribing are messages, and stay.
@@ -163,10 +165,13 @@ impl Reply {
         let client = &mut *context.client;
         if !row.is_some_and(|row| row.is(Fact::Subscribes)) {
             context.out.truncate(self.mark);
-            for request in &mut client.pipeline.forwarded[self.asked..] {
-                (request.is_silent, request.mark) = (true, self.mark);
+            for request in &mut client.pipeline.forwarded[self.forwarded_before..] {
+                request.is_silent = true;
+                request.mark = self.mark;
             }
-            client.request.blocked.iter_mut().for_each(|blocked| blocked.is_silent = true);
+            if let Some(blocked) = &mut client.request.blocked {
+                blocked.is_silent = true;
+            }
         }
         client.replies = match client.replies {
             ReplyMode::SkipNext => ReplyMode::Skip,

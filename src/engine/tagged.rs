@@ -43,8 +43,8 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Removes its keys of `partition` from `cursor` on, and then the stale values that a cache keeps of such, as far
-    /// as `budget` lasts. Advances `cursor`, to 0 at the end, and returns the number of keys.
+    /// Removes the selected keys of `partition`, from `cursor` on and as far as `budget` lasts. In a cache, it then
+    /// removes the stale values that match. Advances `cursor`, to 0 at the end, and returns the number of removed keys.
     pub(crate) fn remove(&self, keys: &mut Keys, partition: u8, cursor: &mut u64, budget: &mut usize) -> i64 {
         /// Set in the cursors of stale values.
         const STALE: u64 = 1 << 32;
@@ -83,7 +83,9 @@ impl<'a> Selection<'a> {
         cursor: &mut u64,
         budget: &mut usize,
     ) -> Vec<Box<[u8]>> {
-        let (db, from, mut found) = (keys.db, std::mem::take(cursor), Vec::new());
+        let db = keys.db;
+        let from = std::mem::take(cursor);
+        let mut found = Vec::new();
         keys.visit(partition, |partition| {
             if let Some(table) = table(&partition.dbs[db]).filter(|table| table.tag_records() > 0) {
                 *cursor = self.scan(table, from, budget, |entry| found.push(entry.key().into()));

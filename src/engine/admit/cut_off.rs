@@ -1,6 +1,6 @@
 //! What a node that is cut off from its cluster (`state/cluster/cut_off.rs`) does about a client's requests.
 //!
-//! Health checks fail at once. Other requests wait for a lease as always, and their connection is closed if that was in vain.
+//! Health checks fail at once. Other requests wait for a lease as usual, and their connection is closed if none comes.
 
 use crate::engine::client::{Caller, Client};
 use crate::engine::error::CmdError;

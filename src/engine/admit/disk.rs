@@ -1,7 +1,7 @@
-//! What it means for a request that the node saves a snapshot, or cannot store changes.
+//! Delays or refuses requests while the node saves a snapshot, or cannot store changes on its disk.
 //!
-//! A member that cannot store changes still forwards them. Those for its own partitions wait while it hands these to a node
-//! that can, and are refused only if there is none, or that takes long.
+//! A member that cannot store changes still forwards writes. Writes to its own partitions wait while it hands these
+//! over to a node with a working disk. They are refused only if there is no such node, or the handover takes too long.
 
 use super::{Stop, commands};
 use crate::cluster::disks;
@@ -34,7 +34,7 @@ pub(crate) enum Obstacle {
     Wait,
 }
 
-/// What keeps a request from running, if anything does. If it writes, it does so in the partitions of `written`.
+/// What keeps a request from running, if anything. `written` is the partitions that it may change; `None` for a read.
 #[cold]
 pub(crate) fn obstacle(state: &State, needs_data: bool, written: Option<PartitionSet>) -> Option<Obstacle> {
     let snapshots = &state.snapshots;
@@ -42,17 +42,20 @@ pub(crate) fn obstacle(state: &State, needs_data: bool, written: Option<Partitio
     written.and_then(|written| obstacle_to_writes(state, written)).or(waits.then_some(Obstacle::Wait))
 }
 
-/// What keeps changes from `partitions` if this node cannot store them.
+/// What keeps a write to `partitions` from running. `None` if the disk works, or other nodes serve all of them.
 #[cold]
 pub(crate) fn obstacle_to_writes(state: &State, partitions: PartitionSet) -> Option<Obstacle> {
-    let (error, cluster) = (failure(state)?, &state.cluster);
+    let error = failure(state)?;
+    let cluster = &state.cluster;
     if !cluster.is_on() {
         return Some(Obstacle::Unsaved(error));
     }
     let (map, me) = (cluster.map(), cluster.me());
-    partitions.iter().find(|number| map.primary(*number) == Some(me))?;
-    let has_heir = disks::writers(&map).any(|node| node != me) && !cluster.disk.is_hand_over_late();
-    Some(if has_heir { Obstacle::Wait } else { Obstacle::Unsaved(error) })
+    if !partitions.iter().any(|number| map.primary(number) == Some(me)) {
+        return None;
+    }
+    let has_successor = disks::writers(&map).any(|node| node != me) && !cluster.disk.is_hand_over_late();
+    Some(if has_successor { Obstacle::Wait } else { Obstacle::Unsaved(error) })
 }
 
 /// Refuses or delays a command.
@@ -63,14 +66,15 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     let needs_data = all().any(|(command, _)| !command.flags.has(flag::LOADING));
     let writes = all().any(|(command, _)| command.flags.has(flag::WRITE));
     let written = || {
-        let (keyspace, mut written) = (&state.keyspace, PartitionSet::default());
+        let keyspace = &state.keyspace;
+        let mut written = PartitionSet::default();
         for (command, args) in all() {
             written.extend(&reach(&keyspace.sharding(), client.db, keyspace.databases(), command, args));
         }
         let selects = all().any(|(command, _)| command.is(Fact::Selects));
         if selects || written.is_empty() { PartitionSet::ALL } else { written }
     };
-    // The partitions matter only if the disk fails, and a snapshot must not slow requests down.
+    // Finding the partitions takes time, and they matter only if the disk fails. So skip that during a normal snapshot.
     let fails = state.log.is_failing() || state.snapshots.is(Condition::Failed);
     let written = writes.then(|| if fails { written() } else { PartitionSet::ALL });
     let may_write = |(command, args): (&Command, Args)| {
@@ -107,6 +111,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
             if let Some(delay) = save_some(state, table, key.hash, || !is_gone(&client.shared)) {
                 return Err(Stop::Hold(if delay.is_zero() { Flow::Contended } else { Flow::Reserved }));
             }
+            // Another request is encoding this value in slices (`run/ahead/moving.rs`), and a write would spoil that.
             if table.has_shelves() && !ahead::has_begun(client) && table.is_attended(key.hash, uptime_ns()) {
                 return Err(Stop::Hold(Flow::Reserved));
             }
@@ -118,7 +123,8 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
 /// The error for the writes of a script, if the node cannot store them and serves any partition.
 #[inline]
 pub(crate) fn refusal_of_writes(state: &State) -> Option<CmdError> {
-    failure(state).filter(|_| obstacle_to_writes(state, PartitionSet::ALL).is_some())
+    let error = failure(state)?;
+    obstacle_to_writes(state, PartitionSet::ALL).is_some().then_some(error)
 }
 
 /// The error that says why the node cannot store changes, if it cannot.
@@ -130,8 +136,8 @@ fn failure(state: &State) -> Option<CmdError> {
     state.snapshots.refuse_writes(&state.config).then_some(error::UNSAVED)
 }
 
-/// Takes a step in saving the keys that a command names; returns the delay before the next, if there is more to do. The
-/// command itself would do it all at once, which keeps others waiting if a key is a large collection.
+/// Saves the next slice of the old values of a command's keys for a running snapshot. Returns the delay before the next
+/// slice, or `None` if all is saved. The command would save a large collection all at once, and keep others waiting.
 pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> Option<Duration> {
     let Needs::Keys(keys) = needs(&state.keyspace.sharding(), db, command, args, None) else { return None };
     keys.iter().find_map(|key| saves_key(state, key.partition, db, key.hash))
@@ -146,7 +152,8 @@ pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> Opti
     state.keyspace.try_enter(partition).map_or(Some(Duration::ZERO), step)
 }
 
-/// [`saves_key`] in its `table`. A snapshot is given up only for a write whose reply `is_awaited`.
+/// [`saves_key`] for a `table` that is locked already. A write that has to wait for room notes that, which may make the
+/// snapshot give up. It does so only if `is_awaited` says that its client still waits for the reply.
 fn save_some(state: &State, table: &mut Db, h: u32, is_awaited: impl FnOnce() -> bool) -> Option<Duration> {
     if !table.preserve_some(h) {
         return None;

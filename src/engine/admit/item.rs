@@ -28,6 +28,7 @@ pub(crate) enum Obstacle {
     ReadOnly,
     /// The link to that source is down.
     Stale,
+    /// Too few replicas are in sync (`min-replicas-to-write`).
     FewCopies,
     /// It is not refused, but has to be called again.
     Hold(Flow),

@@ -1,5 +1,5 @@
-//! What it means for a request that the node loads its files: a member forwards it if the others serve its keys
-//! (`state/cluster/borrowed.rs`), and any other node refuses it.
+//! Admission while the node loads its files. A member forwards a request if other members serve its keys
+//! (`state/cluster/borrowed.rs`). Any other node refuses it.
 
 use super::{Stop, commands};
 use crate::engine::context::{Flow, RequestContext};
@@ -18,8 +18,8 @@ pub(super) fn verdict(state: &State, needs: &PartitionSet) -> Verdict {
     state.cluster.borrowed.verdict(needs, state.cluster.now_ns())
 }
 
-/// Whether this is a member that loads, and cannot forward all requests. A node without a cluster answers as Redis and
-/// memcached do.
+/// Whether health checks must fail, as this member is loading and cannot forward all requests. A node without a cluster
+/// answers them as Redis and memcached do.
 pub(crate) fn fails_health_checks(state: &State) -> bool {
     state.snapshots.is_loading()
         && state.cluster.is_on()
@@ -36,7 +36,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     if needing().any(|(command, _)| concerns_this_node(command)) {
         return Err(error::LOADING.into());
     }
-    // Messages are never refused, but without a map they would reach no other node.
+    // Pub/sub commands are never refused. But they wait for a map, as a message would reach no other node without one.
     let is_message = command.flags.has(flag::PUBSUB) && !state.cluster.is_settled();
     if !needs_data && !is_message {
         return Ok(());

@@ -1,7 +1,8 @@
 //! What a node without the feature `lua` does with scripts.
 //!
-//! It refuses those of its own clients wherever their keys are, so that none works only until a partition moves. Those of
-//! other nodes' clients go back to these nodes, which run them as distributed transactions.
+//! It refuses the scripts of its own clients wherever their keys are. Otherwise a script would work until its partition
+//! moved here, and then fail. A forwarded script goes back to its client's node, which runs it as a distributed
+//! transaction.
 
 use crate::config::optional::NO_LUA;
 use crate::engine::context::RequestContext;

@@ -16,7 +16,7 @@ pub(super) fn concerns_scripts(command: &Command) -> bool {
     command.flags.any(flag::SCRIPT.or(flag::EXEC))
 }
 
-/// Evicts keys, as every request does that finds memory used up, also a read. False if there are none to evict.
+/// Evicts keys before a request, even a read, as memory is over the limit. Returns false if there are none to evict.
 #[cold]
 pub(super) fn evict_before(context: &mut RequestContext, row: Option<&Row>) -> Result<bool, Stop> {
     let grows = |row: &Row| row.command.flags.has(flag::DENYOOM) || concerns_scripts(row.command);
@@ -25,14 +25,16 @@ pub(super) fn evict_before(context: &mut RequestContext, row: Option<&Row>) -> R
     if grows && must_wait(context, room) {
         return Err(Stop::Hold(Flow::Contended));
     }
-    // The invalidations for evicted keys precede the reply. Nobody reads the mail of a client that acts for a peer.
+    // Yield, so that the connection sends the invalidations for evicted keys before the reply. A peer's client must not
+    // yield for that, as nobody reads its mail.
     if context.client.shared.has_mail() && !context.client.is_peer() {
         return Err(Stop::Hold(Flow::Contended));
     }
     Ok(room != Room::None)
 }
 
-/// Refuses a request that needs memory although the node or its cache `is_full`, or that puts a key into another cache that is.
+/// Refuses a request that needs memory while the node or its cache `is_full`. Also refuses a MOVE or COPY into another
+/// cache that has used up its quota.
 #[inline]
 pub(super) fn admit(
     context: &RequestContext,
@@ -41,7 +43,8 @@ pub(super) fn admit(
     is_full: bool,
 ) -> Result<(), CmdError> {
     let (state, client) = (context.state, &*context.client);
-    // What fills the memory may be the value that this request has made since it was admitted.
+    // A request that works ahead was admitted before, and what it has encoded or decoded since may be what fills the
+    // memory.
     if crate::engine::run::ahead::has_begun(client) {
         return Ok(());
     }
@@ -57,7 +60,11 @@ pub(super) fn admit(
         && (client.multi.is_some() || !place::runs_elsewhere(context, command, args))
         && !state.upstreams.is_proxied(client.db)
     {
-        return Err(error::out_of_memory(state, other.filter(|_| !is_full).unwrap_or(client.present_db())));
+        let full_db = match other {
+            Some(other) if !is_full => other,
+            _ => client.present_db(),
+        };
+        return Err(error::out_of_memory(state, full_db));
     }
     Ok(())
 }
@@ -84,13 +91,14 @@ pub(crate) fn holds_item(context: &mut RequestContext) -> bool {
     }
 }
 
-/// Whether a write has to be tried again, after an eviction that has made this `room`.
+/// Whether a write has to wait and be tried again, as eviction lags behind the writes. `room` is the result of
+/// evicting.
 fn must_wait(context: &RequestContext, room: Room) -> bool {
     room == Room::Wanted
         && evict::is_outrun(context.state, context.clock.unix_ms, context.client.present_db())
 }
 
-/// Evicts keys for a request that `grows` or does not.
+/// Evicts keys for a request. `grows` says whether the request may add data.
 #[cold]
 fn evict_for(context: &mut RequestContext, grows: bool) -> Room {
     // Nothing is evicted during CLIENT PAUSE.

@@ -18,9 +18,10 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         return Err(Stop::Hold(Flow::Paused));
     }
     if command.is(Fact::Unblocks) {
-        // This client has continued. Two that do the same would otherwise wait for each other.
+        // Mark this client as resumed first. Otherwise two clients that both send CLIENT UNBLOCK would wait for each
+        // other.
         state.pause.release(client.shared.id);
-        // A paused request may be about to block, which is known only once it has continued.
+        // Wait until the paused requests have resumed, as the one to unblock may not have blocked yet.
         if state.pause.is_ending(context.clock.unix_ms) {
             return Err(Stop::Hold(Flow::Contended));
         }
@@ -28,7 +29,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     Ok(())
 }
 
-/// Whether the pause holds a request that `writes` or does not.
+/// Whether CLIENT PAUSE holds a request back. `writes` is called only if the pause is limited to writes.
 pub(super) fn holds(context: &RequestContext, writes: impl FnOnce() -> bool) -> bool {
     context.state.pause.at(context.clock.unix_ms).is_some_and(|(paused, _)| paused == Paused::All || writes())
 }

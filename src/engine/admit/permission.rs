@@ -1,8 +1,8 @@
 //! Access rights: whether a connection may run a request. Checked before a request is queued or run, and
 //! again when a queue runs.
 //!
-//! Users who may do everything pass by one flag ([`Client::is_free`]). For all others, the row says which
-//! keys, channels and databases the request accesses. Refusals are recorded in ACL LOG.
+//! Users who may do everything skip all checks, at the cost of one flag ([`Client::is_free`]). For all others, the row
+//! says which keys, channels and databases the request accesses. Refusals are recorded in ACL LOG.
 
 use crate::config::id;
 use crate::engine::client::{Client, client_filter};
@@ -120,7 +120,8 @@ impl<'a> KeyFilter<'a> {
         args: Args<'a>,
         access: Access,
     ) -> Result<Self, CmdError> {
-        let (row, db, user) = (table::by_number(table::number_of(command)), client.db, &client.user);
+        let row = table::by_number(table::number_of(command));
+        let (db, user) = (client.db, &client.user);
         check(state, user, db, row, args).map_err(|denied| no_permission(client, row, args, denied))?;
         Ok(KeyFilter::of_user(state, user, db, row, args, access))
     }
@@ -161,7 +162,8 @@ impl<'a> KeyFilter<'a> {
 
 /// The error text for a refused request; `verbose` names the database, key or channel.
 pub fn message(user: &User, row: &Row, args: Args, denied: Denied, verbose: bool) -> String {
-    let (text, user) = (String::from_utf8_lossy, String::from_utf8_lossy(&user.name));
+    let text = String::from_utf8_lossy;
+    let user = String::from_utf8_lossy(&user.name);
     match denied {
         Denied::Command => {
             format!("User {user} has no permissions to run the '{}' command", row.command.name)

@@ -18,16 +18,24 @@ use crate::store::prepared::MIN_LENT_BYTES;
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What an argument may take beyond its bytes: as a member, a key or a subscription, and in lists on its way.
+/// The overhead of an argument: as a member, a key or a subscription, and in the lists that carry it on its way.
 const ARGUMENT_BYTES: usize = 96;
 /// A line of MONITOR has up to four bytes for each one of the request, and is copied once.
 const MONITOR_COPIES: usize = 8;
-/// The coordinator of a distributed transaction has a key so many more times: in its plan, its locks, its copies and their messages.
+/// Extra copies of a key at the coordinator of a distributed transaction: in its plan, locks, scratch copies and
+/// messages.
 const COORDINATED_KEY_COPIES: usize = 8;
-/// What a connection may say about itself while memory is short.
+/// The largest connection command, such as CLIENT SETNAME, that is allowed while memory is short.
 const MAX_NAME_BYTES: usize = 4 << 10;
 /// How long an import waits for memory that it has been refused, in ns.
-const PATIENCE_NS: u64 = 10_000_000_000;
+const IMPORT_WAIT_NS: u64 = 10_000_000_000;
+
+/// The result of [`try_admit`] for a request that is not refused.
+enum Booking {
+    Granted,
+    /// It has to wait until other requests give memory back.
+    Wait,
+}
 
 /// Whether [`admit`] has to look at a request.
 #[inline(always)]
@@ -38,20 +46,25 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
-    // A small request does not come here once memory is no longer short, and leaves its wait to a later one.
-    let wait =
-        context.client.request.memory_wait_ns.take().filter(|wait| uptime_ns() - wait.end < PATIENCE_NS / 4);
+    // Drop a wait that ended long ago, as it belongs to an earlier request. A small request skips this function once
+    // memory is no longer short, and so never clears its wait.
+    let wait = context
+        .client
+        .request
+        .memory_wait_ns
+        .take()
+        .filter(|wait| uptime_ns() - wait.end < IMPORT_WAIT_NS / 4);
     let is_new = wait.is_none();
     let since_ns = wait.map(|wait| wait.start);
     let is_import = context.client.is_importer() && !context.client.is_peer();
-    let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > PATIENCE_NS);
+    let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > IMPORT_WAIT_NS);
     match try_admit(context, command, args, since_ns) {
-        Ok(true) => return Ok(()),
-        Ok(false) => limits::close_stalled(context.state, context.stats),
-        // An import ends at its first error.
-        Err(Stop::Refuse(_)) if is_import && !context.client.request.has_waited_in_vain && !is_overdue => {}
+        Ok(Booking::Granted) => return Ok(()),
+        Ok(Booking::Wait) => limits::close_stalled(context.state, context.stats),
+        // An error would end the whole import, so it waits for a while instead.
+        Err(Stop::Refuse(_)) if is_import && !context.client.request.is_import_refused && !is_overdue => {}
         Err(Stop::Refuse(error)) => {
-            context.client.request.has_waited_in_vain = is_import;
+            context.client.request.is_import_refused = is_import;
             return Err(error.into());
         }
         Err(hold) => return Err(hold),
@@ -64,13 +77,14 @@ pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args)
     Err(Stop::Hold(Flow::Reserved))
 }
 
-/// False if the request, which may have waited `since_ns`, has to wait for others to give memory back.
+/// Checks the memory for a request, and books it if the request is large. `since_ns` is when it began to wait, if it
+/// has.
 fn try_admit(
     context: &mut RequestContext,
     command: &Command,
     args: Args,
     since_ns: Option<u64>,
-) -> Result<bool, Stop> {
+) -> Result<Booking, Stop> {
     let since_ns = || since_ns.unwrap_or_else(uptime_ns);
     let (state, client) = (context.state, &*context.client);
     if memory::is_short() {
@@ -88,19 +102,21 @@ fn try_admit(
         if context.out.len() > SMALL_REPLY_BYTES {
             return Err(Stop::Hold(Flow::Full));
         }
-        // The reply enters the account once it is written, unless the socket takes it at once.
+        // Only wait for a turn, and book nothing. The reply is booked once it is written, unless the socket takes it at
+        // once.
         if may_reply_much(context, command, args)
             && !context.client.request.account.expect_in_turn(0, since_ns())
         {
-            return Ok(false);
+            return Ok(Booking::Wait);
         }
     }
     let client = &*context.client;
-    let queue = client.multi.as_ref().filter(|_| command.flags.has(flag::EXEC));
+    let queue = if command.flags.has(flag::EXEC) { client.multi.as_ref() } else { None };
     let bytes = queue.map_or(args.extent(), |multi| multi.bytes);
-    // A request in slices would book memory with each, until it waits for itself.
+    // A request in slices books only for its first slice. If each slice did, it would end up waiting for its own
+    // memory.
     if bytes <= SMALL_BYTES || client.request.progress.is_some() {
-        return Ok(true);
+        return Ok(Booking::Granted);
     }
     let mut cost: usize =
         commands(client, command, args).map(|(command, args)| cost(state, command, args)).sum();
@@ -116,11 +132,12 @@ fn try_admit(
         return Err(error::TAKES_TOO_MUCH.into());
     }
     if !is_own {
-        return if memory::fits(For::Work, cost) { Ok(true) } else { Err(error::TAKES_TOO_MUCH.into()) };
+        let fits = memory::fits(For::Work, cost);
+        return if fits { Ok(Booking::Granted) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
     match context.client.request.account.book_in_turn(cost, since_ns()) {
-        Verdict::Admitted => Ok(true),
-        Verdict::Wait => Ok(false),
+        Verdict::Admitted => Ok(Booking::Granted),
+        Verdict::Wait => Ok(Booking::Wait),
         Verdict::Never => Err(error::TAKES_TOO_MUCH.into()),
     }
 }
@@ -141,7 +158,8 @@ fn may_reply_much(context: &RequestContext, command: &Command, args: Args) -> bo
     !client.is_queueing(command) && commands(client, command, args).any(is_much)
 }
 
-/// Checks a write of a script. One that `may_be_stopped` is refused as a request would be, any other only to save the node.
+/// Checks a write of a script. If the script `may_be_stopped`, the write is refused as a plain request would be.
+/// Otherwise it is refused only if the process is about to run out of memory.
 #[inline]
 pub(super) fn admit_scripted(
     state: &State,
@@ -166,6 +184,7 @@ pub(crate) fn has_room_for_item(state: &State, bytes: usize) -> bool {
     bytes <= SMALL_BYTES || memory::has_room(bytes * copies())
 }
 
+/// Whether a request would make this node use more memory even after it has been answered.
 fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) -> bool {
     let client = &*context.client;
     // Libraries name their connections as they open them, and must still be able to.
@@ -180,7 +199,7 @@ fn keeps_memory_here(context: &RequestContext, command: &Command, args: Args) ->
 
 /// Whether `command` is refused for the data that it adds, now that memory is short.
 fn adds_too_much(command: &Command) -> bool {
-    // Consumers of a full queue must go on for longer than its producers.
+    // Commands that also help to free memory are refused later than others, so that consumers can drain a full queue.
     command.flags.has(flag::DENYOOM)
         || (command.is(Fact::MayGrow) && memory::used() > memory::used_leaving(3))
 }

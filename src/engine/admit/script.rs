@@ -10,7 +10,8 @@ use crate::script::shebang::ScriptFlags;
 use crate::state::keyspace::evict;
 use shoal_protocol::resp::Args;
 
-/// Checks the `request` for a script that declares these `flags`, by a command that is `read_only` or is not.
+/// Checks a script that declares `flags`, before it begins. `read_only` says that a command such as EVAL_RO has called
+/// it.
 pub(crate) fn declared(cx: &Cx, flags: ScriptFlags, read_only: bool, request: Args) -> Result<(), CmdError> {
     let (state, client) = (cx.state, &*cx.client);
     if flags.no_cluster && state.config.flag(id::CLUSTER_ENABLED) {

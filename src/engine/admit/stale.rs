@@ -22,7 +22,8 @@ pub(crate) fn applies(state: &State, client: &Client) -> bool {
 pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), CmdError> {
     let (state, client) = (context.state, &*context.client);
     let needs_data = |(command, _): (&Command, Args)| {
-        // A script is checked while it runs. But in a cluster it may run on behalf of this node, and so without a check.
+        // A script is checked while it runs. But in a cluster it may be forwarded, and the other node does not check
+        // it.
         let runs_script = command.flags.has(flag::SCRIPT) && !command.keys.is_empty();
         let may_leave = runs_script && state.cluster.is_on();
         may_leave || !command.flags.has(flag::STALE)

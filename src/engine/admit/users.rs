@@ -1,4 +1,5 @@
-//! What it means for a connection that its node may lack a change of the cluster's users (`state/cluster/users.rs`).
+//! Admits a connection's input while its node may have missed a change of the cluster's users
+//! (`state/cluster/users.rs`).
 //!
 //! This is decided for all its input at once, before any is parsed. So it covers every protocol, and every kind of login.
 
@@ -44,7 +45,8 @@ fn decide(state: &State, client: &mut Client) -> bool {
     true
 }
 
-/// Keeps strangers from administering a gateway that does not know yet whether its cluster has passwords. They may ask why it waits.
+/// Refuses admin commands from outside at a gateway that does not know yet whether its cluster has passwords. Reports
+/// such as CLUSTER STATUS are allowed, so that an operator can see why it waits.
 #[cold]
 pub(super) fn admit_at_new_gateway(context: &RequestContext, command: &Command) -> Result<(), CmdError> {
     let is_report = command.group == Group::Cluster && command.is(Fact::RunsOnEach);
@@ -70,7 +72,8 @@ pub(crate) fn log_in(
         return false;
     }
     assume(state, client, &user);
-    // The current rules may have arrived just now, and would then have been noted in place of those that admitted it.
+    // Check again. If new rules have arrived since the first check, `assume` has noted those and not the ones that
+    // admitted the client, so the session would not be closed later.
     if client.login == Login::Provisional && !is_admitted(&user) {
         return false;
     }
@@ -78,17 +81,19 @@ pub(crate) fn log_in(
     true
 }
 
-/// Sets the standing of a new connection from outside.
+/// Marks a new connection from outside as confirmed or provisional.
 pub(crate) fn begin(state: &State, client: &mut Client) {
     client.login = if state.users() == Users::Current { Login::Confirmed } else { Login::Provisional };
 }
 
-/// Must be called before `client` changes a user. The change would outlast a session that turns out to have an old password.
+/// Must be called before `client` changes a user. A provisional session may not: it may turn out to have used an old
+/// password, and closing it would not undo the change.
 pub(crate) fn may_change(client: &Client) -> Result<(), CmdError> {
     if client.login == Login::Provisional { Err(UNKNOWN_USERS) } else { Ok(()) }
 }
 
-/// [`may_change`] for anything else that other nodes share or have. A node that loads or stops is well enough informed for that.
+/// [`may_change`] for other changes that reach the rest of the cluster. These are also allowed if the node's users are
+/// recent, as when it is loading or stopping.
 pub(crate) fn may_change_cluster(state: &State, client: &Client) -> Result<(), CmdError> {
     if client.login == Login::Provisional && state.users() != Users::Recent {
         Err(UNKNOWN_USERS)
@@ -97,7 +102,8 @@ pub(crate) fn may_change_cluster(state: &State, client: &Client) -> Result<(), C
     }
 }
 
-/// Whether `client` may read secrets. They would outlast a session that turns out to have an old password.
+/// Whether `client` may read secrets. A provisional session may turn out to have used an old password, and would keep
+/// what it has read. So it needs recent users, and a user with a password.
 pub(crate) fn may_read_secrets(state: &State, client: &Client) -> bool {
     client.login != Login::Provisional || state.users() == Users::Recent && !client.user.is_open()
 }

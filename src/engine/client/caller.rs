@@ -31,7 +31,8 @@ pub struct Peer {
     pub cover: Option<PartitionSet>,
     /// Set if the request did not run, as this node does not serve its keys.
     pub refused: bool,
-    /// Set if the request has run, and would have to run again if its answer were lost, although it is followed.
+    /// Set if the request has only read, later requests follow it, and its answer was too long to record. A retry would
+    /// run it again, so the later requests must wait until the peer has the answer.
     pub(crate) is_unrecorded: bool,
     /// Set with `refused` if the request calls a script by a digest that this node does not know.
     pub(crate) lacks_script: bool,

@@ -125,10 +125,12 @@ impl Filter {
 
     /// The ids of the only connections that may pass, if it names any.
     pub(crate) fn ids(&self) -> Option<&[u64]> {
-        self.tests.iter().find_map(|test| match test {
+        let ids = self.tests.iter().find_map(|test| match test {
             (Test::Ids(ids), true) => Some(&ids[..]),
             _ => None,
-        })
+        })?;
+        debug_assert!(ids.is_sorted_by(|id, next| id < next), "the ids are sorted and distinct");
+        Some(ids)
     }
 
     /// How many connections it names by id or address, if it does.

@@ -36,7 +36,7 @@ impl Fieldset {
     }
 }
 
-/// Those of a connection, by name.
+/// The fieldsets of a connection, by name.
 #[derive(Default)]
 pub(crate) struct Fieldsets {
     all: HashMap<Box<[u8]>, Fieldset>,
@@ -74,7 +74,7 @@ pub(crate) struct Planned {
 }
 
 impl Client {
-    /// What `name` means to its next command.
+    /// The fieldset that `name` refers to in the connection's next command, including the changes queued in MULTI.
     pub(crate) fn fieldset(&self, name: &[u8]) -> Option<&Fieldset> {
         let planned = self.multi.as_ref().and_then(|multi| multi.fieldsets.as_deref());
         match planned.map(|planned| (planned.changed.get(name), planned.discards_all)) {

@@ -18,7 +18,8 @@ pub struct WaitRequest {
 pub enum BackgroundJob {
     /// WAIT: counts replicas.
     Count(WaitRequest),
-    /// WAITAOF: counts the replicas whose logs are synced, and waits for those of the primaries if this says so.
+    /// WAITAOF: counts the replicas whose logs are synced. If the flag is set, it also waits for the logs of the
+    /// primaries.
     CountLogged(WaitRequest, bool),
     /// MIGRATE: transfers keys to another server.
     Migrate(Migration),

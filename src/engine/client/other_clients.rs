@@ -28,13 +28,14 @@ pub(crate) struct OtherClients {
     pub questions: Vec<Question>,
     /// The clients that were killed or unblocked while they waited for a key of another node.
     pub leaving: Vec<Leaving>,
-    /// That it has asked for the slots, which the other nodes must know before its client connects to them.
+    /// Set if the client has asked for the slots. The other nodes must be told of that before the client connects to
+    /// them.
     pub asking: Option<Report>,
 }
 
 /// A request that other nodes run on their own clients.
 pub(crate) struct Question {
-    /// Random bytes in the output, which this node's share of the reply follows, in RESP2.
+    /// Random bytes that mark the reply's place in the output. This node's share of the reply follows them, in RESP2.
     pub marker: Vec<u8>,
     pub args: Vec<Vec<u8>>,
     pub nodes: Vec<NodeId>,
@@ -85,11 +86,13 @@ pub(crate) fn await_leaving(caller: &mut Client, client: &Arc<ClientShared>) {
     }
 }
 
-/// Has the other nodes run `request`, as far as they may have clients with these `ids`, or any if there is no such limit.
-/// Returns true if there are such nodes: the command must then write its share of the reply in RESP2.
+/// Has `request` run on the other nodes that may have clients with these `ids`, or on all without `ids`. Returns true
+/// if there are such nodes: the command must then write its share of the reply in RESP2.
 pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total) -> bool {
     let mut nodes = if reaches_others(cx) { nodes_with(cx.state, ids) } else { Vec::new() };
-    nodes.extend((reaches_others(cx) && may_be_at_gateways(cx.state, ids)).then_some(gateways::ALL));
+    if reaches_others(cx) && may_be_at_gateways(cx.state, ids) {
+        nodes.push(gateways::ALL);
+    }
     let asks = !nodes.is_empty();
     if asks {
         add_question(cx, request, nodes, total);
@@ -97,7 +100,8 @@ pub(crate) fn ask(cx: &mut Cx, request: Args, ids: Option<&[u64]>, total: Total)
     asks
 }
 
-/// Replies to a CLIENT TRACKING that redirects to the connection `id` of [another node](node_of), and has replaced this `tracker`.
+/// Replies to a CLIENT TRACKING that redirects to the connection `id` of [another node](node_of), which is asked
+/// whether that exists. If not, the client gets back its previous `tracker`.
 pub(crate) fn check_target(cx: &mut Cx, id: u64, tracker: Option<Arc<Tracker>>) {
     let request = OwnedArgs::from_iter(["CLIENT", "LIST", "ID", &id.to_string()].map(str::as_bytes));
     add_question(cx, request.as_args(), Vec::from_iter(node_of(cx, id)), Total::Target).tracker = tracker;

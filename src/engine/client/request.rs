@@ -32,8 +32,8 @@ pub struct InFlight {
     pub(crate) refusal: Option<Refusal>,
     /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
     pub(crate) other_clients: Option<Box<OtherClients>>,
-    /// Its length, if it has come as a plain array of bulk strings and may be forwarded as it is. Whoever has it placed with other
-    /// arguments than those that were parsed must clear this.
+    /// Its length in the input, if it is a plain array of bulk strings whose bytes can be forwarded unchanged. Code
+    /// that replaces its arguments must clear this.
     pub(crate) len: Option<usize>,
     /// How many bytes of input follow it.
     pub(crate) bytes_behind: usize,
@@ -43,21 +43,23 @@ pub struct InFlight {
     pub(crate) located: Option<Located>,
     /// The memory for the large requests of the connection's turn, and for their replies until these are sent.
     pub(crate) account: crate::memory::Account,
-    /// The bytes of other nodes' long answers that are on their way to the client.
+    /// The bytes of long answers from other nodes that have not been sent to the client yet. For a peer's request:
+    /// those of this node's earlier answers to the same pipeline.
     pub(crate) relayed_bytes: usize,
     /// While a forwarded request is awaited, how many of its batch follow it.
     pub(crate) later_requests: u32,
     /// Whether that request has been sent again for lack of memory.
     pub(crate) has_dropped_answer: bool,
-    /// When it has first and last found no memory.
+    /// The times of its first and its latest failed attempt to get memory.
     pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
-    /// Whether an import has been refused memory. It learns that at the end of its batch, so the rest must not wait as well.
-    pub(crate) has_waited_in_vain: bool,
+    /// Whether a request of an import has been refused for lack of memory. The importer sees that only at the end of
+    /// its batch, so the remaining requests are refused without waiting again.
+    pub(crate) is_import_refused: bool,
     /// The node's horizon at a time when the request had arrived, if it has had to wait: see `place/locked.rs`.
     pub horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
     pub reads_copy: bool,
-    /// Whether its script has just been given up on copies.
+    /// Whether its script has just been aborted on a replica, and has to run again at the primaries.
     pub(crate) needs_primary: bool,
     /// Set if it is a read of memcached that a copy may answer.
     pub(crate) item_read: Option<crate::engine::place::leased::ItemRead>,
@@ -67,7 +69,8 @@ pub struct InFlight {
     pub in_script: bool,
     /// Whether memory was used up when its script began.
     pub script_oom: bool,
-    /// Whether messages are waiting that were sent before it ended subscriptions.
+    /// Whether messages in the inbox must be sent before its reply: see
+    /// [`Client::hear_less`](super::Client::hear_less).
     pub hears_less: bool,
 }
 

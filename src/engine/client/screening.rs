@@ -12,15 +12,16 @@ use shoal_protocol::resp::Args;
 const MAX_BYTES: usize = 1 << 20;
 const MAX_ARGS: usize = 10_000;
 
-/// Whether a connection's requests are judged, and what has been found.
+/// Whether a connection's requests are checked for being slow, and what the checks have found.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Screening {
     #[default]
     Off,
+    /// It is on a host: a worker on which connections have gathered.
     AtHost,
-    /// Its next request must not run at its host.
+    /// Its next request may be slow, so the connection has to leave the host first.
     TurnedAway,
-    /// It is away from the hosts, with the gravest doubt about its latest requests.
+    /// It is on a worker that is not a host. The value is the worst doubt about its latest requests.
     Apart(Option<Doubt>),
 }
 
@@ -33,12 +34,13 @@ pub(crate) fn admits(context: &mut RequestContext, row: Option<&'static Row>, ar
     let screening = &mut context.client.screening;
     match screening {
         Screening::Off | Screening::Apart(Some(Doubt::Slow)) => {}
-        Screening::Apart(gravest) => *gravest = Some(doubt),
+        Screening::Apart(worst) => *worst = Some(doubt),
         Screening::AtHost | Screening::TurnedAway => *screening = Screening::TurnedAway,
     }
     *screening != Screening::TurnedAway
 }
 
+/// Why a request may be slow; `None` if it is expected to be quick.
 fn doubt(context: &RequestContext, row: &Row, args: Args) -> Option<Doubt> {
     let command = row.command;
     if args.extent() > MAX_BYTES || args.len() > MAX_ARGS {

@@ -44,7 +44,9 @@ impl Subscriptions {
     }
 
     fn note(&self, kind: Kind, name: &[u8], begins: bool) {
-        self.changes.iter().for_each(|changes| changes.lock().push(((kind, name.into()), begins)));
+        if let Some(changes) = &self.changes {
+            changes.lock().push(((kind, name.into()), begins));
+        }
     }
 
     /// Adds a name; false if it is there already.

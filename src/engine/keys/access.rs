@@ -27,7 +27,9 @@ pub(crate) fn visit_keys(
         } else {
             Access::Update
         };
-        args.get(at).into_iter().for_each(|key| visit(db, key, access));
+        if let Some(key) = args.get(at) {
+            visit(db, key, access);
+        }
     });
     if let Some((other, key)) = other_database(command, args) {
         visit(other, key, Access::Update);

@@ -14,7 +14,8 @@ impl Keys<'_> {
         let Some(entry) = self.entry_mut(key) else { return false };
         let old = entry.attachment();
         if old.tags != tags {
-            let (new, db, now_ms) = (Attachment { lock: old.lock, tags }, self.db, self.now_ms);
+            let new = Attachment { lock: old.lock, tags };
+            let (db, now_ms) = (self.db, self.now_ms);
             let (partition, h) = self.enter(key);
             partition.dbs[db].set_attachment(h, key, new, now_ms);
             self.modified(notify::GENERIC, "tag", key);
@@ -22,7 +23,7 @@ impl Keys<'_> {
         true
     }
 
-    /// The lock of `key`, which may be missing, unless the lock has run out.
+    /// The lock on `key`, unless it has expired. A key that does not exist can have one too.
     pub(crate) fn lock(&mut self, key: &[u8]) -> Option<Lock> {
         let (db, now_ms) = (self.db, self.now_ms);
         let (partition, h) = self.enter(key);
@@ -46,16 +47,17 @@ impl Keys<'_> {
         self.dirty += 1;
     }
 
-    /// The entry that holds the lock of `key`, if that is missing.
+    /// The placeholder entry that holds the lock of `key` while that key does not exist.
     pub(crate) fn placeholder(&mut self, key: &[u8]) -> Option<&Entry> {
         let db = self.db;
         let (partition, h) = self.enter(key);
         partition.dbs[db].placeholder(h, key)
     }
 
-    /// Ends the lock of `key` if that is missing. Its holder is making a value, which a delete has just outdated.
+    /// Ends the lock on `key` if the key does not exist. The holder is computing a value, which a delete has just made
+    /// outdated.
     pub(crate) fn void_lock_of_missing(&mut self, key: &[u8]) {
-        if self.is_confined {
+        if self.is_replaying {
             return;
         }
         let db = self.db;
@@ -67,7 +69,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Gives `key`, which must exist, a new expiry, tags and lock. Watchers hear nothing, and the effects lack its value.
+    /// Gives `key`, which must exist, a new expiry, tags and lock. Watchers are not told, and its value is not
+    /// replicated again.
     pub(crate) fn renew(&mut self, key: &[u8], until_ms: i64, attachment: Attachment) {
         let (db, now_ms) = (self.db, self.now_ms);
         let (partition, h) = self.enter(key);

@@ -69,8 +69,8 @@ enum Use {
     /// It has removed the expiry and nothing else.
     Persisted,
     Deleted,
-    /// It has written the key in spite of this tombstone. If that has cost the key's lock its tags, the lock ends, as a removal by
-    /// tag would no longer find it.
+    /// It has written the key although this tombstone forbids that, so the write will be dropped. `ends_lock` is set if
+    /// the key had a lock with tags. The write has removed these, so a removal by tag could no longer end the lock.
     Dropped {
         tombstone: Tombstone,
         ends_lock: bool,
@@ -114,9 +114,12 @@ impl Keys<'_> {
             Some((at, place)) if !counted => self.entry_at(at, place, touch),
             None if !counted => None,
             None if self.purpose == Purpose::Read && self.gets_stale(key) => {
-                let (counts, db, now_ms, recorder) =
-                    (self.stats.cache(self.db), self.db, self.now_ms, self.recorder());
-                [&self.stats.hits, &counts.hits, &counts.stale_hits].iter().for_each(|count| count.add(1));
+                let (db, now_ms) = (self.db, self.now_ms);
+                let counts = self.stats.cache(db);
+                let recorder = self.recorder();
+                self.stats.hits.add(1);
+                counts.hits.add(1);
+                counts.stale_hits.add(1);
                 let (partition, h) = self.enter(key);
                 let stale = partition.dbs[db].stale(h, key, now_ms)?;
                 recorder.read(stale, now_ms);
@@ -141,20 +144,24 @@ impl Keys<'_> {
         self.is_cache() && self.rules().stale_ms > 0 && !self.looks_only
     }
 
-    /// Ends the stale values that a scan of `partition` would have listed between two cursors, as frameworks clear a cache by
-    /// deleting what it lists. Returns how many remains it has looked at.
+    /// Removes the stale values that a scan of `partition` would have listed between two cursors. Frameworks clear a
+    /// cache by deleting the keys that it lists, and would otherwise leave these behind. Returns how many remains it
+    /// has looked at.
     pub(crate) fn end_stale(
         &mut self,
         partition: u8,
         (from, to): (u64, u64),
         is_listed: impl Fn(&Entry) -> bool,
     ) -> usize {
-        let (state, db, mut looks) = (self.state, self.db, 0);
+        let (state, db) = (self.state, self.db);
+        let mut looks = 0;
         self.visit(partition, |partition| {
             let mut listed: Vec<Box<[u8]>> = Vec::new();
             partition.dbs[db].scan_remains(from, to, |remains| {
                 looks += 1;
-                listed.extend((is_stale(remains) && is_listed(remains)).then(|| remains.key().into()));
+                if is_stale(remains) && is_listed(remains) {
+                    listed.push(remains.key().into());
+                }
             });
             listed.iter().for_each(|key| partition.end_stale(state, db, key));
         });
@@ -180,8 +187,9 @@ impl Keys<'_> {
     #[inline(never)]
     pub(super) fn note_put(&mut self, at: usize, h: u32, key: &[u8]) {
         let tombstone = self.held[at].1.dbs[self.db].tombstone(h, key, self.now_ms);
-        // Whoever deletes a key or finds it missing, and writes it in the same transaction or script, means it.
-        if let Some(tombstone) = tombstone.filter(|_| self.purpose == Purpose::PlainWrite)
+        // A tombstone does not stop the transaction or script that has itself deleted the key or found it missing.
+        if let Some(tombstone) = tombstone
+            && self.purpose == Purpose::PlainWrite
             && self.rules_for(key).tombstone_ms > 0
             && tombstone.run != self.run(at)
         {
@@ -191,8 +199,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Notes an `event` of `key`, which `is_change` of it. Returns whether the write is dropped, so that nobody is to hear
-    /// of it.
+    /// Notes an `event` of `key`; `is_change` is false for one that only accompanies a change. Returns true if a
+    /// tombstone drops the write, which must then not be announced.
     #[inline(never)]
     pub(super) fn note_event(&mut self, event: &str, key: &[u8], is_change: bool) -> bool {
         let new = match (self.use_of(key), event) {

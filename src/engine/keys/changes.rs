@@ -43,7 +43,7 @@ impl Keys<'_> {
 
     #[inline]
     fn note(&mut self, class: i64, event: &'static str, key: &[u8], voids_version: bool) {
-        if (self.caches != 0 || self.is_confined) && event == "expire" {
+        if (self.caches != 0 || self.is_replaying) && event == "expire" {
             self.note_own_lifetime(key);
         }
         if self.is_cache() && self.note_event(event, key, true) {
@@ -90,7 +90,7 @@ impl Keys<'_> {
     /// Publishes an event that is not a change of its own.
     #[inline]
     pub fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {
-        if (self.caches != 0 || self.is_confined) && event == "expire" {
+        if (self.caches != 0 || self.is_replaying) && event == "expire" {
             self.note_own_lifetime(key);
         }
         if !(self.is_cache() && self.note_event(event, key, false)) {

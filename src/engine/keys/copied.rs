@@ -43,11 +43,12 @@ impl Needed {
     }
 }
 
-/// What a run has used and not had. Unless that is nothing, its result must be discarded.
+/// What a run has accessed, but the scratch copies did not contain. Unless it is empty, the run's result must be
+/// discarded.
 #[derive(Default)]
 pub(crate) struct Lacking {
     pub keys: Vec<Box<[u8]>>,
-    /// What it needs of values of which it has had too little.
+    /// For each value whose excerpt was not enough, the part that the run needs.
     pub parts: HashMap<Box<[u8]>, Part>,
 }
 
@@ -160,13 +161,15 @@ impl<'a> Keys<'a> {
             (None, ValueRef::Object(object)) => entry.weight() + NAME_BYTES * object.len(),
             (None, _) => entry.weight(),
         };
-        let (mut seen, mut memory) = (HashSet::<&[u8]>::default(), 0);
+        let mut seen = HashSet::<&[u8]>::default();
+        let mut memory = 0;
         for key in sources {
             let Some(other) = self.outline(key) else { continue };
             if other.contents == Contents::Named || !seen.insert(key) {
                 continue;
             }
-            // The names travel there, and many of them may come back.
+            // Asking for members by name sends all names to the other node, and many may come back. So a value that is
+            // not much larger than the names is fetched whole.
             if other.bytes <= 2 * bytes {
                 self.ask_for(key, Part::of(Extent::Whole));
             } else if outline.is_none() {

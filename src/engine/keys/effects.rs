@@ -16,8 +16,8 @@ use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The longest answer that is recorded of a request that has changed nothing. Every copy and the log get it, and all
-/// replication to their nodes waits meanwhile.
+/// The longest answer to a read that is recorded for retries. The record goes to every replica and the log, and all
+/// replication to those nodes waits behind it.
 const MAX_READ_BYTES: usize = 1 << 20;
 
 impl<'a> Keys<'a> {
@@ -43,14 +43,14 @@ impl<'a> Keys<'a> {
         if self.has_changed() {
             let sees_all = self.sees_more_than_replicas();
             let sharding = self.state.keyspace.sharding();
-            let partition = replay::replayed_in(&sharding, self.db, command, args).filter(|_| !sees_all);
+            let partition = replay::replayed_in(&sharding, self.db, command, args);
             // Replicas may lack one of the databases of MOVE and COPY.
             let is_known = command.databases == Databases::None || self.state.caches.unreplicated() == 0;
             let suits_followers = |number: &u8| {
                 !self.state.exports.taps.is_on()
                     || self.index_of(*number).is_some_and(|at| self.export_command(at, command, args))
             };
-            let replayed = partition.filter(|_| is_known).filter(suits_followers);
+            let replayed = if is_known && !sees_all { partition.filter(suits_followers) } else { None };
             self.write_effects(replayed, args);
         }
     }
@@ -67,17 +67,19 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Ends a command that has given `key` a value which may be `encoded` already. That is then its effect.
+    /// Ends a command that has stored a value under `key`. If that was `encoded` ahead, these bytes become its effect.
     pub(crate) fn send_encoded(&mut self, key: &[u8], encoded: Option<Vec<u8>>) {
-        if let Some(encoded) = encoded.filter(|_| self.state.writes_effects()) {
+        if let Some(encoded) = encoded
+            && self.state.writes_effects()
+        {
             let db = self.db;
             self.count_unsent(encoded.len());
             self.enter(key).0.note_states_with(db, key, encoded);
         }
     }
 
-    /// Lets replicas and upstream run this command in place of the present one, which is not deterministic or also concerns
-    /// other partitions, if that has changed anything. `key` must be the command's key.
+    /// If the running command has changed anything, replicas and upstream run `args` in its place. This is for commands
+    /// that are not deterministic, or also use other partitions. `key` must be the key in `args`.
     pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         if self.has_written() {
             let words: Vec<&[u8]> = args.collect();
@@ -95,7 +97,8 @@ impl<'a> Keys<'a> {
         if is_only_change && self.amend(key, &[], false) {
             return;
         }
-        // A command would not tell that a client has won the right to refresh the value.
+        // PEXPIREAT would not carry the mark that a client has won the right to refresh the value. Such a value is sent
+        // whole, if there is memory for that.
         let keeps_mark = |entry: &Entry| entry.is_marked(Mark::Won) && self.may_resend(key);
         let is_long = |entry: &Entry| entry.is_long_string() && !keeps_mark(entry);
         if !is_only_change || !self.peek(key).is_some_and(is_long) {
@@ -116,8 +119,9 @@ impl<'a> Keys<'a> {
         self.amend(key, &[], false);
     }
 
-    /// Tells replicas of a memcached request that has left a long string as it was, but for the bytes `added` `in_front` or
-    /// at its end. No command of Redis would give it its marks and its version. False if they have to be told otherwise.
+    /// Replicates a memcached change of a long string without sending the string. The effect has only its metadata and
+    /// the bytes `added`, which are prepended if `in_front` and else appended. A Redis command would not do, as it
+    /// cannot carry the marks and the version. Returns false if the change has to be replicated in another way.
     pub(crate) fn amend(&mut self, key: &[u8], added: &[u8], in_front: bool) -> bool {
         let db = self.db;
         let (partition, h) = self.enter(key);
@@ -142,7 +146,10 @@ impl<'a> Keys<'a> {
     /// Lets replicas run this command for the latest change of `key`. Unlike [`Keys::replay_as`], it does not concern upstream.
     pub(crate) fn replicate_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         let (db, now_ms) = (self.db, self.effect_time());
-        let Some((at, _)) = self.held_at(key).filter(|_| !self.sees_more_than_replicas()) else { return };
+        let Some((at, _)) = self.held_at(key) else { return };
+        if self.sees_more_than_replicas() {
+            return;
+        }
 
         if !self.held[at].1.is_followed() {
             let mut bytes = 0;
@@ -166,8 +173,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Whether the command sees expired keys, as a connection that imports data does, and replicas would not. Only all nodes
-    /// of a cluster that follows a source can be told so.
+    /// Whether the command sees expired keys that its replicas would not see, so that they cannot replay it. A
+    /// connection that imports data sees them. Replicas can be told to do the same only while the cluster follows a
+    /// source.
     fn sees_more_than_replicas(&self) -> bool {
         self.is_importing() && !self.state.import.is_following()
     }
@@ -179,10 +187,11 @@ impl<'a> Keys<'a> {
 
     /// Whether the command has already run at a primary, or before a restart.
     pub(crate) fn is_replaying(&self) -> bool {
-        self.is_confined
+        self.is_replaying
     }
 
-    /// The time at which replicas run a command; its complement, which is negative, if they must see expired keys.
+    /// The Unix time in ms at which replicas run a command. If they must see expired keys, its bits are inverted, which
+    /// makes it negative.
     pub(crate) fn effect_time(&self) -> i64 {
         if self.is_importing() && self.state.import.is_following() { !self.now_ms } else { self.now_ms }
     }
@@ -243,22 +252,25 @@ impl<'a> Keys<'a> {
         all.map(|replication| replication.completions.buffered_bytes()).max().unwrap_or(0)
     }
 
-    /// Records the answer to a request of another node's client, all of `out`, with what the request has changed. One
-    /// that has changed nothing can run again, unless it [is followed](Attempt::is_followed). False if it is,
-    /// and its answer is too long for a record.
+    /// Records `out`, the answer to a forwarded request, with the request's changes, so that a retry gets the same
+    /// answer.
+    ///
+    /// A request that has changed nothing can just run again. It is recorded only if later requests follow it
+    /// ([`Attempt::is_followed`]). Returns false if such a read needs a record, but its answer is too long for one.
     pub fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
-        let (cover, mut is_recorded) = (self.rare.as_ref().and_then(|rare| rare.cover), true);
-        let is_one = self.held.len() == 1;
+        let cover = self.rare.as_ref().and_then(|rare| rare.cover);
+        let mut is_recorded = true;
+        let has_one_partition = self.held.len() == 1;
         // Without its record, a retry gets UNKNOWN.
         let fits =
             out.len() < Output::SHARE_MIN || self.state.has_room_for_record(out.len(), self.recorded_bytes());
         if out.len() > Output::SHARE_MIN
             && fits
-            && is_one
+            && has_one_partition
             && cover.is_none_or(|cover| cover.contains(self.held[0].0))
         {
-            let has_changed =
-                self.dirty > 0 || self.held[0].1.replication.as_deref_mut().is_some_and(has_news);
+            let has_changed = self.dirty > 0
+                || self.held[0].1.replication.as_deref_mut().is_some_and(has_effects_or_messages);
             let is_wanted = has_changed || attempt.is_followed && out.len() <= MAX_READ_BYTES;
             if is_wanted && self.record_quoting(attempt.request, out).is_some() {
                 return true;
@@ -268,18 +280,19 @@ impl<'a> Keys<'a> {
         for (number, partition) in &mut self.held {
             let is_covered = cover.is_none_or(|cover| cover.contains(*number));
             let Some(own) = partition.replication.as_mut().filter(|_| is_covered) else { continue };
-            let has_changed = self.dirty > 0 || has_news(own);
+            let has_changed = self.dirty > 0 || has_effects_or_messages(own);
             if !has_changed && (out.len() > MAX_READ_BYTES || !fits) {
                 is_recorded = !attempt.is_followed;
             } else if has_changed || attempt.is_followed {
                 let join = || Cow::Owned(out.chunks().collect::<Vec<_>>().concat());
                 let answer = match (out.contiguous(), shares) {
-                    (Some([b':', ..]), Some(shares)) if !is_one => {
+                    (Some([b':', ..]), Some(shares)) if !has_one_partition => {
                         let share = shares.get(number).copied().unwrap_or_default();
                         Some(Cow::Owned(format!(":{share}\r\n").into_bytes()))
                     }
-                    // The partitions' entries may be lost separately.
-                    (_, None) if !is_one => None,
+                    // A failover may keep the change of one partition and lose that of another, so none records the
+                    // whole answer.
+                    (_, None) if !has_one_partition => None,
                     _ if !fits => None,
                     (answer, _) => Some(answer.map_or_else(join, Cow::Borrowed)),
                 };
@@ -333,6 +346,6 @@ impl<'a> Keys<'a> {
 
 /// Whether the running request has effects or messages in a partition.
 #[inline]
-fn has_news(own: &mut Replication) -> bool {
+fn has_effects_or_messages(own: &mut Replication) -> bool {
     !own.effects().is_empty() || own.notice().is_some()
 }

@@ -31,8 +31,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Tells followers of a command that replicas are about to be sent for the held partition `at`. False if all must be
-    /// sent the new state of its keys instead.
+    /// Decides what followers get for a command that is about to be replicated in the held partition `at`. Returns
+    /// false if it does not suit them. Replicas and followers must then be sent the new state of its keys instead.
     #[inline(never)]
     pub(super) fn export_command(&mut self, at: usize, command: &Command, args: Args) -> bool {
         if !self.held[at].1.replication.as_ref().is_some_and(|own| own.is_followed() && own.has_changed()) {
@@ -60,7 +60,9 @@ impl Keys<'_> {
                 None => return false,
             },
         };
-        self.held[at].1.replication.iter_mut().for_each(|own| Exported::Next(audience).write(own.effects()));
+        if let Some(own) = &mut self.held[at].1.replication {
+            Exported::Next(audience).write(own.effects());
+        }
         true
     }
 
@@ -96,7 +98,7 @@ impl Keys<'_> {
                 self.export(key, Audience::With(Extra::FieldLifetimes), head.into_iter().chain(names));
             }
         }
-        // Last, as an empty hash would lose its lifetime.
+        // HDEL comes last. Otherwise it might empty the follower's hash, which would be removed and lose its lifetime.
         if !gone.is_empty() {
             self.export(key, Audience::All, [b"HDEL", key].into_iter().chain(gone));
         }

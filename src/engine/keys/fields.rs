@@ -102,6 +102,6 @@ impl Keys<'_> {
         }
         let mut expiry = Expiry::new(self.state, self.stats, self.now_ms);
         expiry.remove_fields(&mut self.held[at].1, self.db, h, key);
-        self.conclude(expiry);
+        self.finish_expiry(expiry);
     }
 }

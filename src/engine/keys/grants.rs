@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::store::entry::{Entry, INLINE_MAX, ValueRef};
 use std::sync::Arc;
 
-/// What a command asks for memory. It does not borrow the keys, so the command can hold values meanwhile.
+/// Grants memory to a command. It does not borrow the keys, so the command can hold values meanwhile.
 #[derive(Clone, Copy)]
 pub(crate) struct Grants<'s> {
     state: &'s State,
@@ -28,7 +28,7 @@ impl<'s> Keys<'s> {
         Grants { state: self.state, is_replaying: self.is_replaying(), sends_values, unsent_bytes }
     }
 
-    /// Memory to put the value of `key` under another key as well or, unless it `stays`, instead.
+    /// Memory to copy the value of `key` to another key if it `stays`, or else to move it there.
     pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Account, CmdError> {
         let Some(entry) = self.peek(key) else { return Ok(Account::default()) };
         let is_undoable = self.held.iter().any(|(_, partition)| partition.uncommitted.is_some());
@@ -39,7 +39,10 @@ impl<'s> Keys<'s> {
 
     /// Whether there is memory to send replicas and the log the whole value of `key`, as memcached's commands do.
     pub(crate) fn may_resend(&self, key: &[u8]) -> bool {
-        let bytes = self.peek(key).filter(|_| self.state.writes_effects()).map_or(0, Entry::plain_weight);
+        let bytes = match self.peek(key) {
+            Some(entry) if self.state.writes_effects() => entry.plain_weight(),
+            _ => 0,
+        };
         let grants = Grants { sends_values: true, ..self.grants() };
         bytes <= INLINE_MAX || (!memory::is_short() && grants.for_change(0, bytes).is_ok())
     }
@@ -48,7 +51,8 @@ impl<'s> Keys<'s> {
     #[inline]
     pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Account, CmdError> {
         let bytes = match self.peek(key).map(Entry::value) {
-            // A reply, a snapshot or another key keeps the old bytes. Their copy is copied again if it grows.
+            // A reply, a snapshot or another key shares the bytes, so the edit copies them. Growing that copy copies
+            // them again.
             Some(ValueRef::Shared(text)) if Arc::strong_count(text) > 1 => {
                 text.len() + if len > text.len() { len } else { 0 }
             }

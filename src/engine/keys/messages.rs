@@ -20,12 +20,14 @@ impl Keys<'_> {
 
     #[cold]
     fn notify_held(&mut self, class: i64, event: &str, db: usize, key: &[u8]) {
-        // One notice keeps the order of all events. But partitions with replicas may survive without each other.
-        let is_alone =
+        // All events go into the notice of the first partition, which keeps them in order. But if there are replicas, a
+        // failover may keep the changes of one partition and lose those of another, so each event stays with its key's
+        // partition.
+        let has_no_replicas =
             |at: usize| self.held[at].1.replication.as_ref().is_some_and(|own| own.replicas.is_empty());
         let at = self
             .index_of(self.state.keyspace.partition_of(db, key))
-            .map(|at| if is_alone(at) && is_alone(0) { 0 } else { at });
+            .map(|at| if has_no_replicas(at) && has_no_replicas(0) { 0 } else { at });
         self.state.notify(at.map(|at| &mut *self.held[at].1), class, event, db, key);
     }
 
@@ -58,9 +60,11 @@ impl Keys<'_> {
         self.notices().next().is_some() || self.rare.as_ref().is_some_and(|rare| !rare.messages.is_empty())
     }
 
-    /// Says whose the notices are, and whether they have a `hold`; false if there are none.
+    /// Marks the request's notices with their publisher and their `hold`, if any. Returns false if there are no
+    /// notices.
     pub(crate) fn sign_notices(&mut self, hold: Option<u64>) -> bool {
-        let (publisher, mut has_notices) = (self.state.publisher(self.author), false);
+        let publisher = self.state.publisher(self.author);
+        let mut has_notices = false;
         for notice in self.notices() {
             notice.publisher = Some(publisher);
             notice.hold = hold;

@@ -1,4 +1,5 @@
-//! Finds the long values that the record of a forwarded request need only name: see `state/replication/quotes.rs`.
+//! Finds long values in the answer to a forwarded request, so that its record can *quote* them: refer to their keys
+//! instead of copying them. See `state/replication/quotes.rs`.
 //!
 //! What commands have read is only a hint. A value is quoted if the answer has the very bytes that it has at the request's end.
 
@@ -52,7 +53,8 @@ impl Keys<'_> {
                 .collect(),
             _ => return,
         };
-        let (db, read) = (self.db, &mut self.rare().read);
+        let db = self.db;
+        let read = &mut self.rare().read;
         let room = MAX_SOURCES - read.len();
         read.extend(fields.into_iter().take(room).map(|field| Source { db, key: key.to_vec(), field }));
     }

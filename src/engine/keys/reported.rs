@@ -26,12 +26,13 @@ impl Keys<'_> {
         Some(entry)
     }
 
-    /// What a read of memcached may change of `key`, as it records its use by itself: the access bits, and whether it was fetched.
+    /// The access bits of `key`, and whether it is marked as fetched. memcached's reads update these themselves.
     pub(crate) fn item_use(&self, key: &[u8]) -> Option<(u32, bool)> {
         self.peek(key).map(|entry| (entry.clock(), entry.is_marked(Mark::Fetched)))
     }
 
-    /// Notes such a read, if it has changed what was there `before`.
+    /// Notes a memcached read of `key` for the primary, if [`Keys::item_use`] differs from what it was `before` the
+    /// read.
     pub(crate) fn report_item_use(&mut self, key: &[u8], before: (u32, bool)) {
         let Some((bits, is_fetched)) = self.item_use(key).filter(|after| *after != before) else { return };
         let (db, count) = (self.db, self.recorder().reads_between(before.0, bits, self.now_ms));

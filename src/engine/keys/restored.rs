@@ -15,8 +15,8 @@ impl Keys<'_> {
         self.state.room_for_payload()
     }
 
-    /// Makes `entry` that of `key`, with its version. Unless it `replaces`, a key that exists or has a tombstone stays as
-    /// it is, and the result is false.
+    /// Stores `entry` under `key`, and keeps its version. Unless `replaces` is set, a key that exists or has a
+    /// tombstone stays as it is. Returns whether the entry was stored.
     pub(crate) fn restore(&mut self, key: &[u8], entry: Entry, replaces: bool) -> bool {
         let (db, now_ms) = (self.db, self.now_ms);
         // An entry that is only there for its lock has no value to put in place of another.

@@ -11,7 +11,8 @@ impl<'a> Keys<'a> {
     /// Allows accesses to lock further partitions, waiting for them. Only for the script with the claim; `known` is
     /// the version of the map under which it was sent.
     pub fn grow_as_needed(&mut self, known: u64) {
-        (self.grows, self.known) = (true, known);
+        self.may_lock_more = true;
+        self.known = known;
     }
 
     /// Makes `key` the only routed one, if its partition is held; returns whether it did.
@@ -23,7 +24,8 @@ impl<'a> Keys<'a> {
             located.partition = self.state.keyspace.sharding().correct(self.db, key, located.partition);
         }
         let Some(at) = self.index_of(located.partition) else { return false };
-        (located.held_at, self.at) = (at as u8, 0);
+        located.held_at = at as u8;
+        self.at = 0;
         self.routed.push(located);
         true
     }
@@ -35,9 +37,10 @@ impl<'a> Keys<'a> {
 
     /// Locks `partition`, too, unless it stays in use for some milliseconds. Only for the script with the claim.
     pub(crate) fn try_hold(&mut self, partition: u8) -> bool {
-        debug_assert!(self.grows && !self.holds(partition));
-        let entered = self.state.keyspace.enter_for_script(partition);
-        entered.map(|guard| self.hold_more(partition, guard)).is_some()
+        debug_assert!(self.may_lock_more && !self.holds(partition));
+        let Some(guard) = self.state.keyspace.enter_for_script(partition) else { return false };
+        self.hold_more(partition, guard);
+        true
     }
 
     /// Unlocks the partitions while `pause` runs and locks them again; returns whether this node still serves
@@ -57,7 +60,7 @@ impl<'a> Keys<'a> {
 
     #[cold]
     pub(super) fn enter_more(&mut self, key: &[u8]) -> (usize, u32) {
-        assert!(self.grows, "a command touched a key that its row does not name");
+        assert!(self.may_lock_more, "a command touched a key that its row does not name");
         let partition = self.partition_of(key);
         (self.hold_more(partition, self.state.keyspace.enter(partition)), hash(key))
     }
@@ -85,7 +88,9 @@ struct Left {
 impl Left {
     fn new(number: u8, mut partition: Guard<'_>) -> Left {
         partition.is_paused = true;
-        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = false);
+        if let Some(uncommitted) = &mut partition.uncommitted {
+            uncommitted.is_running = false;
+        }
         let is_undoable = partition.uncommitted.is_some();
         let own = partition.replication.as_mut();
         let (epoch, effects) = own.map(|own| (own.epoch, std::mem::take(own.effects()))).unzip();
@@ -95,11 +100,13 @@ impl Left {
     /// Restores the state of the partition; returns whether this node still serves it.
     fn take_back(self, partition: &mut Partition) -> bool {
         partition.is_paused = false;
-        partition.uncommitted.iter_mut().for_each(|uncommitted| uncommitted.is_running = true);
+        if let Some(uncommitted) = &mut partition.uncommitted {
+            uncommitted.is_running = true;
+        }
         let is_ours = partition.is_led()
             && partition.replication.as_ref().map(|own| own.epoch) == self.epoch
             && partition.uncommitted.is_some() == self.is_undoable;
-        if let Some(own) = partition.replication.as_mut().filter(|_| is_ours) {
+        if is_ours && let Some(own) = &mut partition.replication {
             *own.effects() = self.effects;
         }
         is_ours

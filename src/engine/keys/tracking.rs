@@ -32,10 +32,10 @@ impl Tracked {
 
 /// Tracks the keys that a command has just read. For a script, its commands do this, so that only keys
 /// actually read are tracked. The caller must still hold the partitions.
-pub fn remember(cx_keys: &mut crate::engine::keys::Keys, tracked: &Tracked, command: &Command, args: Args) {
+pub fn remember(keys: &mut crate::engine::keys::Keys, tracked: &Tracked, command: &Command, args: Args) {
     if tracked.is_wanted() && command.flags.has(flag::READONLY) && !command.flags.has(flag::SCRIPT) {
         for spec in command.keys {
-            spec.visit(args, &mut |at| cx_keys.remember(&args[at], tracked.tracker.reader()));
+            spec.visit(args, &mut |at| keys.remember(&args[at], tracked.tracker.reader()));
         }
     }
 }

@@ -24,7 +24,7 @@ use part::Before;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
 
-/// What a script has needed and could not have.
+/// What a script has needed but could not get, so that it is undone and starts again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stray {
     /// A partition that it does not hold.
@@ -38,7 +38,7 @@ pub(crate) enum Stray {
 /// The state of a run that may yet be given up.
 #[derive(Default)]
 pub(super) struct Tentative {
-    /// The messages to publish if it is not.
+    /// The messages to publish if the run is kept.
     messages: Vec<Message>,
     /// The events to publish then, each with the number of messages that come before it.
     events: Vec<(usize, Event)>,
@@ -63,7 +63,8 @@ impl Keys<'_> {
         self.rare().tentative = Some(Tentative::default());
     }
 
-    /// Keeps the changes of an undoable run and tells of them, unless it has strayed.
+    /// Ends an undoable run. If it has strayed, its changes are undone. Otherwise they are kept, and its messages and
+    /// events are published in their order.
     pub(crate) fn end_undoable(&mut self) -> Result<(), Stray> {
         let Some(mut tentative) = self.rare.as_mut().and_then(|rare| rare.tentative.take()) else {
             return Ok(());
@@ -156,13 +157,17 @@ impl Keys<'_> {
 
     /// Records that the request has the claim for the rest of its run.
     pub(crate) fn note_claim(&mut self) {
-        self.tentative_mut().into_iter().for_each(|tentative| tentative.has_claim = true);
+        if let Some(tentative) = self.tentative_mut() {
+            tentative.has_claim = true;
+        }
     }
 
     /// Gives up the run of a script: it must run again, in a way that gives it what it lacks.
     pub(crate) fn stray(&mut self, stray: Stray) {
         let stray = if self.looks_only { Stray::Primary } else { stray };
-        self.tentative_mut().into_iter().for_each(|tentative| _ = tentative.stray.get_or_insert(stray));
+        if let Some(tentative) = self.tentative_mut() {
+            tentative.stray.get_or_insert(stray);
+        }
     }
 
     /// Whether the run was given up.
@@ -224,7 +229,7 @@ impl Keys<'_> {
         if has_saved { Ok(()) } else { Err(TAKES_TOO_MUCH) }
     }
 
-    /// False if there is no memory for it.
+    /// Saves what the command may change of the key in argument `at`. Returns false if there is no memory for that.
     fn save_key(&mut self, command: &Command, args: Args, at: usize, is_replaced: bool) -> bool {
         let (key, db, grants) = (&args[at], self.db, self.grants());
         let Some((place, h)) = self.held_at(key) else { return true };
@@ -254,8 +259,8 @@ impl Keys<'_> {
         true
     }
 
-    /// Saves that the running command has removed `members` from the set at `key`, which it still has to remove if that
-    /// is empty.
+    /// Saves that the running command has removed `members` from the set at `key`. If that has emptied the set, call
+    /// this before removing the key.
     pub(crate) fn save_removed_members(&mut self, key: &[u8], members: &[Vec<u8>]) {
         let db = self.db;
         let (partition, h) = self.enter(key);

@@ -66,8 +66,9 @@ impl From<Refusal> for CmdError {
 }
 
 impl Keys<'_> {
-    /// What stops this request's writes. The first answer under a partition's lock holds until the request ends, so that no
-    /// transaction or script is refused halfway. A switch loses nothing by that, as it waits for the partition.
+    /// The databases in which writes are stopped for this request. The answer is fixed at the first call under a
+    /// partition's lock, so that no transaction or script is refused halfway. That is safe, as a switch of mode waits
+    /// for the lock.
     pub(crate) fn write_stops(&mut self) -> WriteStops {
         let now = self.state.warm.write_stops();
         if self.held.is_empty() { now } else { *self.rare().write_stops.get_or_insert(now) }
@@ -142,7 +143,7 @@ impl Keys<'_> {
             return self.admit_all(self.db, command, args, fetches);
         }
         // A flush names no key that could be refused.
-        if command.is(Fact::Flushes) && !self.is_confined && self.awaits_switch(self.db, command) {
+        if command.is(Fact::Flushes) && !self.is_replaying && self.awaits_switch(self.db, command) {
             return Err(Refusal::Switching);
         }
         let mut result = Ok(());
@@ -278,7 +279,8 @@ impl Keys<'_> {
     #[cold]
     pub(super) fn add_pending_writes(&mut self, request: Option<(&Command, Args)>) {
         let state = self.state;
-        // No reader waits for the servers, and PFCOUNT changes nothing that they need.
+        // A read never waits for the upstream servers. PFCOUNT edits its key, but only a cached count that they do not
+        // need.
         let writes = request.map_or(self.dirty > 0, |(command, _)| command.flags.has(flag::WRITE));
         let repeatable = request.filter(|(command, args)| is_repeatable(command, *args));
         for (id, (touch, steps)) in std::mem::take(&mut self.rare().written.keys) {
@@ -335,7 +337,7 @@ impl Keys<'_> {
         }
         // The flush becomes pending before the keys are removed, so that no key is fetched in between.
         for db in dbs.clone() {
-            if !state.is_warming(db) || self.is_confined {
+            if !state.is_warming(db) || self.is_replaying {
                 self.forget_warm_mode(db);
                 continue;
             }
@@ -367,7 +369,7 @@ impl Keys<'_> {
     pub(crate) fn flush_here(&mut self, db: usize) -> Result<(), CmdError> {
         let state = self.state;
         let mut has_uncopied = false;
-        if state.is_warming(db) && !self.is_confined {
+        if state.is_warming(db) && !self.is_replaying {
             self.each_partition(|_, partition| has_uncopied |= partition.has_uncopied(state, db));
         } else {
             self.forget_warm_mode(db);
@@ -383,7 +385,7 @@ impl Keys<'_> {
 
     fn forget_warm_mode(&mut self, db: usize) {
         let state = self.state;
-        if state.warm.is_awake() && !self.is_confined {
+        if state.warm.is_awake() && !self.is_replaying {
             self.each_partition(|_, partition| partition.forget_pending_writes(state, db));
             if !state.upstreams.is_warm(db) {
                 state.warm.plans.reset(db);
@@ -395,7 +397,7 @@ impl Keys<'_> {
 
     /// The index of the partition of `key` among those held, if warm mode applies to it.
     fn warm_at(&self, db: usize, key: &[u8]) -> Option<usize> {
-        if !self.state.tracks_writes(db) || self.is_copy() || self.is_confined {
+        if !self.state.tracks_writes(db) || self.is_copy() || self.is_replaying {
             return None;
         }
         self.index_of(self.state.keyspace.partition_of(db, key)).filter(|at| self.held[*at].1.is_led())

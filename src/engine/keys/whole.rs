@@ -79,8 +79,8 @@ impl Keys<'_> {
         if cover.is_some_and(|cover| !cover.contains(partition)) {
             return;
         }
-        // Without a cover the command cannot be sent again, and takes the rare transaction that has begun meanwhile as
-        // it is.
+        // A command without a cover cannot be refused and sent again. So in the rare case that a transaction has begun
+        // meanwhile, it sees the partition as it is.
         let (known, sees_all) = (self.known, cover.is_none() || self.index_of(partition).is_some());
         let is_led = self.with_partition(partition, |found| {
             let is_led = found.is_led() && !found.is_newer_than(known) && (sees_all || !found.is_changing());
@@ -117,7 +117,7 @@ impl Keys<'_> {
         self.state.count_memory(&mut entered);
         if let Some(replication) = &mut entered.replication {
             let is_change = !replication.effects().is_empty();
-            if self.grows && (is_change || replication.has_changed()) && !self.state.cluster.is_on() {
+            if self.may_lock_more && (is_change || replication.has_changed()) && !self.state.cluster.is_on() {
                 // All that a script changes is one record of the log.
                 self.hold_more(partition, entered);
                 return result;
@@ -138,7 +138,8 @@ impl Keys<'_> {
     /// The memory of a cache with a quota always goes to that thread, and counts as freed as soon as it has left the
     /// cache. Otherwise the databases without a quota would be charged for it meanwhile, and evict.
     pub fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
-        // A request that is refused is sent again, and would then also remove what was written meanwhile.
+        // First check that this node serves all covered partitions. Otherwise the request is refused and sent again,
+        // and a second flush would also remove what was written in between.
         self.each_partition(|_, _| {});
         if self.is_uncovered() {
             return;
@@ -148,7 +149,8 @@ impl Keys<'_> {
         // disconnected since.
         if self.state.tracking.is_active() {
             for number in 0..=u8::MAX {
-                // Whoever holds a partition may wait for one that is held here. What stays tracked does no harm.
+                // Skip a locked partition: its holder may be waiting for one that is held here. Keys that stay tracked
+                // do no harm.
                 if let Some(at) = self.index_of(number) {
                     self.state.tracking.clear(&mut self.held[at].1);
                 } else if let Some(mut other) = self.state.keyspace.try_enter(number) {
@@ -156,8 +158,10 @@ impl Keys<'_> {
                 }
             }
         }
-        let (state, mut removed) = (self.state, 0);
-        let (mut of_quotas, mut announced) = (Vec::new(), 0);
+        let state = self.state;
+        let mut removed = 0;
+        let mut quota_tables = Vec::new();
+        let mut quota_bytes = 0;
         debug_assert!(dbs.len() == 1 || dbs.start == 0);
         // Other nodes may use further databases a moment before this one knows of them.
         let dbs = if dbs.len() == 1 { dbs } else { 0..state.keyspace.max_databases() };
@@ -176,8 +180,8 @@ impl Keys<'_> {
                     None if state.caches.quota(db) != 0 => {
                         let bytes = table.bytes_to_free();
                         state.lazyfree.announce(bytes);
-                        announced += bytes;
-                        of_quotas.push(table);
+                        quota_bytes += bytes;
+                        quota_tables.push(table);
                     }
                     None => tables.push(table),
                 }
@@ -187,8 +191,8 @@ impl Keys<'_> {
         self.state.tracking.flushed();
         // A flush counts as a change even if there were no keys.
         self.dirty += 1 + removed;
-        if !of_quotas.is_empty() {
-            state.lazyfree.add_announced(Garbage::Tables(of_quotas), announced);
+        if !quota_tables.is_empty() {
+            state.lazyfree.add_announced(Garbage::Tables(quota_tables), quota_bytes);
         }
         if !tables.is_empty() {
             self.dispose(Garbage::Tables(tables), in_thread);
@@ -213,6 +217,6 @@ impl Keys<'_> {
                 partition.note_states();
             }
         });
-        self.conclude(expiry);
+        self.finish_expiry(expiry);
     }
 }

@@ -76,17 +76,18 @@ impl Keys<'_> {
     /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays.
     pub fn insert(&mut self, db: usize, mut entry: Entry) {
         use crate::store::table::Keyed;
-        let own = std::mem::replace(&mut self.db, db);
+        let selected_db = std::mem::replace(&mut self.db, db);
         self.forget_routed();
         let (at, h) = self.enter_at(entry.key());
-        if db != own {
-            // It would keep the dictionary of its old database beyond a flush there. But a move must not need memory.
+        if db != selected_db {
+            // A compressed string would keep its old database's dictionary alive after a flush there. So decompress it,
+            // but only if there is room, as a move must not fail for lack of memory.
             if entry.is_compressed() && self.state.has_room_for_plain(db) {
                 entry.decompress();
             }
-            self.recorder().take_from(Recorder::of(self.state, own), &mut entry, self.now_ms);
+            self.recorder().take_from(Recorder::of(self.state, selected_db), &mut entry, self.now_ms);
         }
-        self.db = own;
+        self.db = selected_db;
         let partition = &mut *self.held[at].1;
         partition.save_copy_of_remains(db, h, entry.key());
         let old = partition.dbs[db].remove(h, entry.key());

@@ -17,7 +17,7 @@ pub(crate) enum Lines {
 /// How far a listing has come.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
-    /// Beyond the last partition, it has ended.
+    /// The partition at which it goes on. A number beyond the last partition means that it has ended.
     pub(crate) partition: usize,
     pub(crate) cursor: u64,
     /// How many more items it may list.
@@ -67,7 +67,8 @@ impl Position {
         })
     }
 
-    /// Removes the position from an `answer` that has lost its `END`, if its `request` was for a page.
+    /// If `request` was for a page, removes the position from the end of its `answer`, whose `END` must be stripped
+    /// already.
     pub(crate) fn take(request: &[u8], answer: &mut Vec<u8>) -> Option<Position> {
         let text = answer.strip_suffix(b"\r\n").filter(|_| Page::of_request(request).is_some())?;
         let start = memchr::memrchr(b'\n', text).map_or(0, |at| at + 1);

@@ -36,7 +36,7 @@ fn count_keys(state: &State, command: &Command, args: Args, cost: Cost) {
 #[cold]
 pub(super) fn count_memcached(state: &State, words: Args, has_value: bool, extent: usize, cost: Cost) {
     let Some(key) = words.get(1).filter(|_| state.monitors.tracks_keys()) else { return };
-    // The value of `ms` is no flag.
+    // Leave out the value of `ms`, which must not be mistaken for a flag.
     let flags = words.first(words.len() - usize::from(has_value && &words[0] == b"ms"));
     let decoded;
     let keys: SmallVec<[&[u8]; 8]> = match &words[0] {

@@ -28,7 +28,8 @@ const SLOW_US: u64 = 1000;
 const LARGE_BYTES: u64 = 1 << 20;
 /// An error is counted by its first word, if that is shorter than this.
 const CODE_BYTES: usize = 32;
-/// A report ends with the length of its events in four bytes. From this number on, they are the end of a brief report instead.
+/// A full report ends with the length of its events, in four bytes. A value of at least this marks a brief report
+/// instead: its two low bytes are the hits and misses, and the four bytes before them are the time in ns.
 const BRIEF: u32 = 0xffff_0000;
 /// A buffer of events above this size is freed once it is empty.
 const MAX_IDLE_BYTES: usize = 256;
@@ -92,11 +93,11 @@ pub(crate) struct Report {
     pub detail: Detail,
     /// Whether the request has turned into a distributed transaction, which counts itself.
     pub is_counted: bool,
-    /// Whether it is written in the brief form if it fits. That of a blocking request never is.
+    /// Whether the brief form may be used, if the figures fit. It never is for a blocking request.
     pub may_be_brief: bool,
     /// For how many ns the request has run, and its hits and misses. The rest is in `events`.
     nanos: u64,
-    found: [u64; 2],
+    hits_and_misses: [u64; 2],
     events: Vec<u8>,
 }
 
@@ -110,8 +111,11 @@ impl Report {
     /// Begins the report on another request.
     #[inline]
     pub(crate) fn begin(&mut self, detail: Detail) {
-        (self.detail, self.is_counted, self.may_be_brief) = (detail, false, false);
-        (self.nanos, self.found) = (0, [0; 2]);
+        self.detail = detail;
+        self.is_counted = false;
+        self.may_be_brief = false;
+        self.nanos = 0;
+        self.hits_and_misses = [0; 2];
         if !self.events.is_empty() {
             self.events.clear();
             self.events.shrink_to(MAX_IDLE_BYTES);
@@ -120,20 +124,21 @@ impl Report {
 
     /// Adds another report on the same request.
     pub(crate) fn append(&mut self, other: &Report) {
-        self.add_figures(other.nanos, other.found);
+        self.add_figures(other.nanos, other.hits_and_misses);
         self.events.extend_from_slice(&other.events);
     }
 
     #[inline]
-    pub(crate) fn add_figures(&mut self, nanos: u64, found: [u64; 2]) {
+    pub(crate) fn add_figures(&mut self, nanos: u64, [hits, misses]: [u64; 2]) {
         self.took(nanos);
-        self.found = [self.found[0] + found[0], self.found[1] + found[1]];
+        self.hits_and_misses[0] += hits;
+        self.hits_and_misses[1] += misses;
     }
 
     /// Has the report, if one is wanted, appended to the answer for another node.
     #[inline]
     pub(crate) fn write(&self, mut append: impl FnMut(&[u8])) {
-        let [hits, misses] = self.found;
+        let [hits, misses] = self.hits_and_misses;
         let fits = self.events.is_empty() && self.nanos < 1 << 32 && hits.max(misses) < 1 << 8;
         if fits && self.may_be_brief && self.is_on() {
             append(&((u64::from(BRIEF) | misses << 8 | hits) << 32 | self.nanos).to_le_bytes());
@@ -144,8 +149,8 @@ impl Report {
 
     fn write_events(&self, append: &mut dyn FnMut(&[u8])) {
         let mut room = [0; 48];
-        let figures =
-            (Event::Took(self.nanos), Event::Counted(0, self.found[0]), Event::Counted(1, self.found[1]));
+        let [hits, misses] = self.hits_and_misses;
+        let figures = (Event::Took(self.nanos), Event::Counted(0, hits), Event::Counted(1, misses));
         let figures = postcard::to_slice(&figures, &mut room).expect("there is room for three numbers");
         let events = if self.events.len() + figures.len() < BRIEF as usize { &*self.events } else { &[] };
         append(events);
@@ -158,7 +163,9 @@ impl Report {
     pub(crate) fn read(&mut self, answer: &[u8]) -> usize {
         let Some((rest, end)) = answer.split_last_chunk() else { return answer.len() };
         let len = u32::from_le_bytes(*end);
-        if let Some((rest, nanos)) = rest.split_last_chunk().filter(|_| len >= BRIEF) {
+        if len >= BRIEF
+            && let Some((rest, nanos)) = rest.split_last_chunk()
+        {
             self.add_figures(u32::from_le_bytes(*nanos).into(), [end[0].into(), end[1].into()]);
             return rest.len();
         }
@@ -303,8 +310,8 @@ pub(crate) fn answered(
     let mut report = std::mem::take(&mut client.report);
     if request.is_counted {
         let mut tally = Tally::new(state, stats, client, request.caller.db, queue, report.nanos);
-        stats.hits.add(report.found[0]);
-        stats.misses.add(report.found[1]);
+        stats.hits.add(report.hits_and_misses[0]);
+        stats.misses.add(report.hits_and_misses[1]);
         if !report.events.is_empty() {
             tally.add_all(&report.events);
         }
@@ -325,7 +332,8 @@ pub(crate) fn count_scripted(state: &State, stats: &WorkerStats, client: &mut Cl
     Tally::new(state, stats, client, db, &[], 0).add_all(&report.events);
 }
 
-/// Has the commands of such a script counted as they run from now on, if its report would be long with the next one's `args`.
+/// Limits the report of a distributed transaction's script. If the next command's `args` would make it long, this
+/// counts its events now and turns it off, so that further commands are counted as they run.
 pub(crate) fn end_if_long(state: &State, stats: &WorkerStats, client: &mut Client, args: Args) {
     if client.report.is_on() && (client.report.events.len() + args.extent()) as u64 >= LARGE_BYTES {
         let report = std::mem::take(&mut client.report);
@@ -374,7 +382,8 @@ impl<'t> Tally<'t> {
     }
 
     fn add_all(&mut self, mut events: &[u8]) {
-        // The memcached counters of each part include the request itself.
+        // Each part of a split memcached request has counted the request itself, so these counters may grow by one at
+        // most.
         let once = [Count::Requests, Count::CmdFlush].map(|count| self.stats.memcache.of(count));
         let before = once.map(Counter::get);
         while let Ok((event, rest)) = postcard::take_from_bytes(events) {
@@ -398,8 +407,9 @@ impl<'t> Tally<'t> {
                 }
             }
             Event::QueuedRefused => {
-                let row = self.queue.next().and_then(|args| table::find(args.as_args()).ok());
-                row.inspect(|row| stats.commands[row.id].rejected.add(1));
+                if let Some(row) = self.queue.next().and_then(|args| table::find(args.as_args()).ok()) {
+                    stats.commands[row.id].rejected.add(1);
+                }
             }
             Event::Scripted { name, nanos, reply, db, args } => {
                 let Some(row) = table::by_name(name.as_bytes()) else { return };
@@ -408,12 +418,18 @@ impl<'t> Tally<'t> {
                 record::show_scripted(state, db, row.command, args.as_args());
             }
             Event::ScriptedRefused(name) => {
-                table::by_name(name.as_bytes()).inspect(|row| stats.commands[row.id].rejected.add(1));
+                if let Some(row) = table::by_name(name.as_bytes()) {
+                    stats.commands[row.id].rejected.add(1);
+                }
             }
             Event::Held(_) => {}
             Event::Failed => self.has_failed = true,
             Event::Error { start, is_made_up } => state.count_error_in(stats, self.db, start, is_made_up),
-            Event::Counted(index, grown) => counter(stats, index).into_iter().for_each(|own| own.add(grown)),
+            Event::Counted(index, grown) => {
+                if let Some(counter) = counter(stats, index) {
+                    counter.add(grown);
+                }
+            }
         }
     }
 
@@ -452,7 +468,7 @@ impl<'t> Tally<'t> {
                 });
             }
             Form::Transaction => {
-                // The answer was found in a record, or comes from a node that sends no reports.
+                // Commands are left in the queue if the answer came from a record, or from a node that sends no reports.
                 let has_run = answer.starts_with(b"*") && !answer.starts_with(b"*-1");
                 while has_run && let Some(args) = self.queue.next() {
                     self.call_named(args.as_args(), Cost { nanos: 0, reply: 0 });
@@ -475,7 +491,9 @@ impl<'t> Tally<'t> {
         };
         let Ok(row) = table::find(args) else { return };
         let error = answer.strip_prefix(b"-");
-        if let Some(text) = error.filter(|_| !self.is_error_counted) {
+        if let Some(text) = error
+            && !self.is_error_counted
+        {
             state.count_error_in(stats, self.db, text, row.command.flags.has(flag::SCRIPT));
         }
         if error.is_some() && self.is_refused {
@@ -508,8 +526,8 @@ fn memcached_words(state: &State, request: &Forwarded) -> OwnedArgs {
     if request.merge != Merge::Items {
         return words(&request.parts[0]);
     }
-    let (all, mut keys): (Vec<OwnedArgs>, Vec<(usize, &[u8])>) =
-        (request.parts.iter().map(words).collect(), Vec::new());
+    let all: Vec<OwnedArgs> = request.parts.iter().map(words).collect();
+    let mut keys: Vec<(usize, &[u8])> = Vec::new();
     for (part, words) in request.parts.iter().zip(&all) {
         let words = words.as_args();
         keys.extend(
@@ -542,19 +560,27 @@ mod tests {
 
     #[test]
     fn a_report_is_brief_only_if_its_figures_fit() {
-        for (nanos, found, is_brief) in [
+        for (nanos, hits_and_misses, is_brief) in [
             (u32::MAX.into(), [255, 254], true),
             (1 << 32, [0, 0], false),
             (1, [256, 0], false),
             (1, [0, 256], false),
         ] {
-            let sent =
-                Report { detail: Detail::Figures, may_be_brief: true, nanos, found, ..Report::default() };
+            let sent = Report {
+                detail: Detail::Figures,
+                may_be_brief: true,
+                nanos,
+                hits_and_misses,
+                ..Report::default()
+            };
             let (mut answer, mut received) = (b":1\r\n".to_vec(), Report::default());
             sent.write(|bytes| answer.extend_from_slice(bytes));
             assert_eq!(received.read(&answer), 4);
-            let figures = if is_brief { (nanos, found) } else { (0, [0, 0]) };
-            assert_eq!(((received.nanos, received.found), received.events.is_empty()), (figures, is_brief));
+            let figures = if is_brief { (nanos, hits_and_misses) } else { (0, [0, 0]) };
+            assert_eq!(
+                ((received.nanos, received.hits_and_misses), received.events.is_empty()),
+                (figures, is_brief)
+            );
         }
     }
 }

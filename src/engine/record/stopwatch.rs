@@ -1,8 +1,8 @@
 //! Times a connection's requests, from when their input is noticed until their replies may be sent.
 //!
-//! The requests of a pipeline arrive and are answered together, so a request only adds to a number, and a batch of connections
-//! shares its two readings of the clock. Whatever holds up a reply in between is included without knowing of this. Only the
-//! waits that a client has caused itself start the time again.
+//! The requests of a pipeline arrive and are answered together. So each only increments a counter, and the clock is
+//! read twice for a whole batch of connections. Every delay in between is included, whatever its cause. Only a wait
+//! that the client has asked for or caused restarts the time.
 //!
 //! The requests of `admin-port`, an import and the typed API are not timed.
 
@@ -40,14 +40,16 @@ impl Stopwatch {
 
     /// Starts the time again after a wait that the client has caused.
     pub(crate) fn restart(&mut self) {
-        (self.since_ns, self.queued_ns) = (uptime_ns(), None);
+        self.since_ns = uptime_ns();
+        self.queued_ns = None;
     }
 
-    /// [`Stopwatch::restart`] for a request that another server may have blocked since `began_ns`. Only what exceeds its
-    /// `timeout` is known not to have been asked for.
+    /// [`Stopwatch::restart`] for a request that may have been blocked at another server since `began_ns`. How long it
+    /// was blocked is unknown, so only the time beyond its `timeout` counts.
     pub(crate) fn restart_within(&mut self, began_ns: u64, timeout: Duration) {
         let due_ns = began_ns.saturating_add(timeout.as_nanos().try_into().unwrap_or(u64::MAX));
-        (self.since_ns, self.queued_ns) = (due_ns.min(uptime_ns()), None);
+        self.since_ns = due_ns.min(uptime_ns());
+        self.queued_ns = None;
     }
 
     /// Adds a request that has been taken from the input.
@@ -67,12 +69,15 @@ impl Stopwatch {
         self.requests > 0
     }
 
-    /// Counts the requests as answered, but for the last if it `is_blocked`. Those still in the input keep their arrival.
+    /// Counts the requests as answered, except the last if it `is_blocked`. Requests still in the input keep their
+    /// arrival time.
     #[inline]
     pub(crate) fn stop(&mut self, state: &State, stats: &WorkerStats, now_ns: u64, is_blocked: bool) {
         let answered = self.requests.saturating_sub(is_blocked as u64);
-        let (nanos, has_waited) = (now_ns.saturating_sub(self.since_ns), self.has_waited);
-        (self.requests, self.has_waited) = (self.requests - answered, false);
+        let nanos = now_ns.saturating_sub(self.since_ns);
+        let has_waited = self.has_waited;
+        self.requests -= answered;
+        self.has_waited = false;
         if let (Some(service), 1..) = (self.service, answered) {
             stats.requests[service as usize].record(answered, nanos);
             if has_waited {
@@ -82,7 +87,7 @@ impl Stopwatch {
     }
 }
 
-/// The slow log is no place for this: one failover would push out the commands that are slow themselves.
+/// Records a long wait in LATENCY. It is kept out of the slow log, where one failover would push out the slow commands.
 fn note_wait(state: &State, ms: u64) {
     let threshold_ms = state.config.int(id::LATENCY_MONITOR_THRESHOLD) as u64;
     if threshold_ms > 0 && ms >= threshold_ms {

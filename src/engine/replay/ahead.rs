@@ -20,7 +20,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// A shorter value is decoded by its worker.
 pub(crate) const MIN_BYTES: usize = 1 << 20;
-/// A value that is decoded early is in memory beside more copies of its effect. So there must be room for this many.
+/// Decoding ahead needs free memory of this many times the size of the effects, as the decoded value exists beside
+/// several copies of them.
 const ROOM_IN_COPIES: usize = 8;
 
 /// The values of some effects, each with the fingerprint of its bytes.
@@ -75,8 +76,8 @@ pub(crate) async fn decode_lent(state: &Arc<State>, effects: &mut Vec<u8>) -> Op
     offer
 }
 
-/// What a command needs to move the large value that `effects` give `key` of database `db`, `with_copy` or without. The
-/// effects are lent as to [`decode_lent`].
+/// Prepares the large value that `effects` store under `key` of database `db`, for a command that moves it: its
+/// encoding and, if `with_copy`, a decoded copy. The effects are lent as in [`decode_lent`].
 pub(crate) async fn ready_lent(
     state: &State,
     effects: &mut Vec<u8>,
@@ -88,7 +89,8 @@ pub(crate) async fn ready_lent(
     if !memory::has_room(2 * ROOM_IN_COPIES * range.len()) {
         return None;
     }
-    let (lent, limits) = (Bytes::from(std::mem::take(effects)), encoding::limits(state));
+    let lent = Bytes::from(std::mem::take(effects));
+    let limits = encoding::limits(state);
     let value = lent.slice(range);
     let work = move || {
         let mut encoded = effect::buffer_for(value.len());
@@ -123,7 +125,8 @@ fn is_large(put: &Put<'_>) -> bool {
     put.is_object() && put.value.len() >= MIN_BYTES
 }
 
-/// The large collections that `effects` store, `with_prepared` changes or without.
+/// The large collections that `effects` store. If `with_prepared`, this includes those in the changes of prepared
+/// transactions.
 fn large_values(effects: &[u8], with_prepared: bool) -> Vec<&[u8]> {
     let mut values = Vec::new();
     let mut effects = Effects::new(effects);

@@ -102,7 +102,8 @@ pub(in crate::engine) fn call(
 
 /// The work for a request, if that is long and the command will need it.
 fn plan(keys: &Keys, command: &Command, args: Args) -> Option<Ahead> {
-    let (state, entry) = (keys.state(), keys.peek(&args[1]));
+    let state = keys.state();
+    let entry = keys.peek(&args[1]);
     let is_sent = |db| keys.held().iter().flat_map(|(_, own)| &own.replication).any(|own| own.copies(db));
     if command.is(Fact::Restores) {
         if entry.is_some() && !says_replace(args.from(4)) {
@@ -125,7 +126,8 @@ fn says_replace(options: Args) -> bool {
     options.iter().any(|option| is(option, "replace"))
 }
 
-/// Memory for two more copies of so many `bytes`, if that leaves what the command itself will ask for.
+/// Memory for two more copies of a value of `bytes`. It is granted only if the command will still get what it needs
+/// itself.
 fn grant(state: &State, bytes: usize) -> Option<Account> {
     drop(Account::of(bytes * (4 + state.copies_of_a_change()))?);
     Account::of(2 * bytes)

@@ -5,8 +5,9 @@
 //! up. When another command changes one of the keys, [`serve`] immediately runs the waiting request again,
 //! under the locks it needs, and mails its reply.
 //!
-//! That is for clients of this node whose keys it serves. The request of any other is an *attempt*, which never blocks (`vain.rs`). It waits in
-//! the same queues as a guest, whom [`serve`] only wakes (`promises.rs`).
+//! That applies if this node has both the client and the keys. Any other request runs as an *attempt*, which never
+//! blocks (`vain.rs`). A *guest* holds its place in the same queues. [`serve`] only wakes a guest, whose node then
+//! makes another attempt (`promises.rs`).
 
 pub(crate) mod promises;
 pub(crate) mod vain;
@@ -44,7 +45,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The replies that one change makes for waiters at most. Other clients of its worker wait meanwhile.
+/// The most bytes of replies that one change produces for waiters. The worker's other clients wait meanwhile.
 const MAX_MAILED_BYTES: usize = 256 << 20;
 
 /// The reply to a request that timed out.
@@ -276,8 +277,8 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
     let mut ready = VecDeque::from(ready);
     let mut mailed = 0;
     while let Some((db, key)) = ready.pop_front() {
-        // Thousands may wait for what one of them takes, so look for one waiter at a time, after the last one
-        // that has to wait on.
+        // Thousands may be waiting for an element that only one of them gets. So fetch one waiter at a time, and
+        // continue after the last one that was `passed` without being served.
         let mut passed: Option<(usize, Arc<Waiter>)> = None;
         let mut promised = Promised::default();
         loop {
@@ -301,10 +302,10 @@ pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
             if entry.is_none() && !partition.has_other_waiters {
                 break;
             }
-            let hears = |waiter: &Waiter| {
+            let is_next = |waiter: &Waiter| {
                 promised.has_all(entry) || offer(context, &mut promised, waiter, &key, entry)
             };
-            let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), hears) else { break };
+            let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), is_next) else { break };
             if promised.has_all(entry) {
                 break;
             }
@@ -380,7 +381,8 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         return Vec::new();
     }
     let row = table::by_number(waiter.row);
-    // Its own worker may not have noticed yet. The socket stays open while the request is being served.
+    // The client may have hung up before its worker has noticed. Checking its socket is safe, as that stays open while
+    // the request is being served.
     let is_gone = row.command.may_change() && waiter.client.has_hung_up();
     if is_gone || (row.command.may_change() && context.state.import.refuses(waiter.author.client)) {
         if is_gone {
@@ -391,7 +393,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         return Vec::new();
     }
     let args = waiter.request.as_args();
-    let (mut held, is_first) = loop {
+    let (mut held, never_had_regions) = loop {
         let sharding = context.state.keyspace.sharding();
         match run::enter(context.state, &mut needs::needs(&sharding, waiter.db, row.command, args, None)) {
             Some(held) if context.state.keyspace.is_sharded_as(&sharding) => {
@@ -406,7 +408,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         held.iter().any(|(_, own)| own.waiters(waiter.db, key).any(|it| Arc::ptr_eq(it, waiter)))
     };
     if !held.iter().all(|(_, partition)| partition.is_led())
-        || !is_first && !waiter.keys.iter().all(|key| is_queued(key))
+        || !never_had_regions && !waiter.keys.iter().all(|key| is_queued(key))
     {
         waiter.wait_on();
         waiter.send_on();
@@ -427,7 +429,8 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         Clash::None
     };
     if clash == Clash::Ordered {
-        // There may always be such transactions, and only a new request can keep them away.
+        // Ordered transactions on a hot key may never cease. Only a new request can hold them off, so the waiter asks
+        // again.
         waiter.wait_on();
         waiter.send_on();
         return Vec::new();
@@ -450,19 +453,19 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     let began_ns = context.clock.now_ns();
     let mut out = Output::new(waiter.proto);
     let mut client = Client::new(Arc::clone(&waiter.client), Arc::clone(&waiter.user));
-    (client.db, client.author) = (waiter.db, waiter.author);
+    client.db = waiter.db;
+    client.author = waiter.author;
     client.request.waiting = Waiting::Served { again: false };
     let mut keys =
         Keys::new(context.state, context.stats, held, Routed::new(), waiter.db, context.clock.unix_ms);
     let (state, stats) = (context.state, context.stats);
-    let (client_ref, clock) = (&mut client, &mut *context.clock);
     let mut cx = Cx {
         state,
         stats,
-        client: client_ref,
+        client: &mut client,
         keys: &mut keys,
         out: &mut out,
-        clock,
+        clock: &mut *context.clock,
         pause: None,
         command: row.command,
     };

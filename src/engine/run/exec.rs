@@ -36,7 +36,8 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     if has_scripts && context.pause.is_none() {
         return Flow::OnStack;
     }
-    // Not all that a transaction does can be undone to wait for the claim.
+    // Take the claim beforehand. A transaction cannot be wholly undone, so it could not start again if a script
+    // strayed.
     let claim = if has_scripts { context.state.scripts.try_claim() } else { None };
     if has_scripts && claim.is_none() {
         return Flow::Contended;
@@ -170,8 +171,8 @@ impl Exec {
         } else if let Err(stray) =
             undoably(context, keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
         {
-            // If another request has the state of a function, it waits here: anywhere else it would get that of another node.
-            // After a run on copies, it is placed anew.
+            // If another request is using a function's state, retry here, as any other node has a different state. If
+            // it has run on replicas, the retry places it anew.
             if matches!(stray, Stray::Claim | Stray::Primary) {
                 context.client.multi = Some(multi);
                 context.client.watching = watching;

@@ -37,15 +37,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// How much time may pass before the script's duration is checked again, in ns.
-const LOOK_NS: u64 = 5_000_000;
+const CHECK_INTERVAL_NS: u64 = 5_000_000;
 /// How long a script may run on copies, whose changes wait meanwhile. It then starts again at the primaries.
 const MAX_ON_COPIES_MS: i64 = 10;
-/// A script that computes for so long without using a key, on a worker where clients have gathered, starts again as a distributed
-/// transaction. That lets others run.
+/// A script that computes this long without using a key, on a worker where clients have gathered, starts again as a
+/// distributed transaction. There it yields to these clients.
 const MAX_AT_HOST_MS: i64 = 100;
-/// One that has used keys more often goes on, as each use might take a round trip there.
+/// A script with more calls on keys than this stays, as each call might take a round trip in a distributed transaction.
 const MAX_CALLS_TO_LEAVE_HOST: u32 = 100;
-/// What a script is told whose run is given up. No client sees this.
+/// The error that ends a script whose run is given up. No client sees it.
 pub(crate) const GIVEN_UP: &str = "The script starts again.";
 
 /// The distributed transaction that runs a script's commands on keys. `suspend` lets others run until the script's task
@@ -154,7 +154,7 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     let (state, remote) = (cx.state, cx.keys.remote());
     let running = state.scripts.begin();
     let (db, waiting, began_ms) = (cx.client.db, cx.client.request.waiting, cx.clock.unix_ms);
-    let looked_ns = cx.clock.now_ns();
+    let checked_ns = cx.clock.now_ns();
     cx.client.request.waiting = Waiting::Denied;
     cx.client.request.in_script = true;
     // A script has fieldsets of its own.
@@ -169,9 +169,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         read_only: script.read_only || flags.no_writes,
         allow_oom: !flags.compatible && flags.allow_oom,
         one_slot,
-        slot: keys.get(0).filter(|_| one_slot).map(slot),
+        slot: if one_slot { keys.get(0).map(slot) } else { None },
         began_ms,
-        looked_ns,
+        checked_ns,
         calls: 0,
         called_ms: began_ms,
         script,
@@ -210,7 +210,7 @@ struct Run<'x, 's, 'c> {
     slot: Option<u16>,
     began_ms: i64,
     /// The clock reading at the last check of the duration.
-    looked_ns: u64,
+    checked_ns: u64,
     /// How many commands on keys it has called, and the Unix time after the last.
     calls: u32,
     called_ms: i64,
@@ -305,8 +305,10 @@ impl Run<'_, '_, '_> {
         }
         let is_remote = self.remote.is_some() && self.cx.pause.is_some() && !is_keyless(command);
         // Only a distributed transaction can take a change of indexes back.
-        let is_final = command.redefines_indexes() && self.cx.keys.is_tentative();
-        if !is_remote && (is_final || !self.hold_partitions(row, args) || !self.may_use_keys(row, args)) {
+        let cannot_be_undone = command.redefines_indexes() && self.cx.keys.is_tentative();
+        if !is_remote
+            && (cannot_be_undone || !self.hold_partitions(row, args) || !self.may_use_keys(row, args))
+        {
             self.cx.keys.stray(Stray::Partition);
             return Err(GIVEN_UP.into());
         }
@@ -323,7 +325,8 @@ impl Run<'_, '_, '_> {
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
             if row.only_key > 0 || !is_keyless(command) {
-                (self.calls, self.called_ms) = (self.calls.saturating_add(1), context.clock.unix_ms);
+                self.calls = self.calls.saturating_add(1);
+                self.called_ms = context.clock.unix_ms;
             }
             return Ok(());
         };
@@ -402,7 +405,8 @@ impl Run<'_, '_, '_> {
             || locked::admits_scripted(cx.state, cx.client, row.command, args, cx.keys.held())
     }
 
-    /// Locks another partition. A long script may have it: the wait counts as running time, so this one pauses, too.
+    /// Locks another partition, which a slow script may be holding. The wait counts as running time, so this script may
+    /// become slow and pause too. Returns false if it is killed or given up meanwhile.
     fn await_partition(&mut self, partition: u8) -> bool {
         let mut goes_on = true;
         while goes_on && !self.cx.keys.try_hold(partition) {
@@ -417,7 +421,7 @@ impl Run<'_, '_, '_> {
     /// Whether it holds up all clients of a host (`state/cluster/gathering.rs`), and had better start again.
     fn must_leave_host(&mut self) -> bool {
         let cx = &mut *self.cx;
-        // One that has begun before its worker became a host has too much to lose.
+        // The upper bound spares a script that began before its worker became a host, and would lose too much work.
         (MAX_AT_HOST_MS..3 * MAX_AT_HOST_MS).contains(&(cx.clock.unix_ms - self.called_ms))
             && !self.running.has_overrun()
             && self.calls <= MAX_CALLS_TO_LEAVE_HOST
@@ -495,13 +499,13 @@ impl Host for Run<'_, '_, '_> {
     }
 
     fn is_due(&self) -> bool {
-        self.cx.clock.now_ns() - self.looked_ns > LOOK_NS
+        self.cx.clock.now_ns() - self.checked_ns > CHECK_INTERVAL_NS
             || self.cx.keys.has_strayed()
             || self.running.is_killed()
     }
 
     fn interrupt(&mut self) -> Verdict {
-        self.looked_ns = self.cx.clock.now_ns();
+        self.checked_ns = self.cx.clock.now_ns();
         self.cx.clock.look();
         // Pause only from the second check on: by then, requests that began before the node was known to be
         // busy are done.

@@ -35,7 +35,8 @@ pub(in crate::engine) fn call(
     if context.pause.is_none() {
         return Flow::OnStack;
     }
-    let (state, runs) = (context.state, runs_script(row.command));
+    let state = context.state;
+    let runs = runs_script(row.command);
     let is_in_cluster = runs && state.cluster.is_on();
     let claim = if is_in_cluster { None } else { state.scripts.try_claim() };
     let way = match claim {
@@ -46,8 +47,9 @@ pub(in crate::engine) fn call(
     under_locks(context, row, args, &Single(known), |context, keys| run(context, row, args, keys, way))
 }
 
-/// Whether a single node tries the script that is `called` so without the claim. Monitors would see the commands of
-/// scripts mixed, and those that are undone.
+/// Whether a node outside a cluster tries a script without the claim. `called` is its source, digest or function name.
+/// It does not if the script has strayed before, or if there are monitors, which would see interleaved and undone
+/// commands.
 fn may_do_without_claim(state: &State, called: &[u8]) -> bool {
     !state.monitors.any() && !state.scripts.has_strayed(Scripts::fingerprint(called))
 }

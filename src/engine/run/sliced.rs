@@ -30,14 +30,14 @@ use std::time::Duration;
 /// The time that it takes to enter a partition and leave it.
 const PARTITION_NS: usize = 300;
 
-/// How the answer of a node begins that has lost a partition midway. The number of removed keys follows, and the
-/// request must be sent again.
+/// The prefix of a node's answer if it has lost a partition midway. The number of removed keys follows, and the request
+/// must be sent again.
 const UNFINISHED: &[u8] = b"*1\r\n";
 
 /// How far a request has come.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// All that a request needs that dumps, moves or restores a large value: it has no walk.
+    /// The state of a request that works ahead (`ahead.rs`). Such a request has no walk, and uses no other field.
     pub(super) ahead: Option<super::ahead::Ahead>,
     /// The request of a later round.
     later: Option<OwnedArgs>,
@@ -58,7 +58,7 @@ struct Position {
     regions: u64,
     /// The partition at which the walk goes on.
     partition: u8,
-    /// What the reply waits for, and whether the next slice does too.
+    /// What the reply waits for. If the walk `has_written`, the next slice waits for that too.
     waits: Waits,
     has_written: bool,
     /// What its steps have spent of their budgets.
@@ -88,8 +88,9 @@ pub(super) fn call(context: &mut RequestContext, row: &'static Row, args: Args) 
         return flow;
     }
     context.client.shared.command.store(row.id, std::sync::atomic::Ordering::Relaxed);
-    let (mut progress, began_ns, mark) =
-        (progress.unwrap_or_default(), context.clock.now_ns(), context.out.mark());
+    let mut progress = progress.unwrap_or_default();
+    let began_ns = context.clock.now_ns();
+    let mark = context.out.mark();
     let end = go_on(context, row, args, &mut progress);
     context.state.settle_tracking();
     context.clock.lap();
@@ -157,12 +158,15 @@ fn go_on(
         After::Pause => context.stats.steps.add(1),
         After::Round(next) => {
             progress.later = next;
-            (progress.walk, progress.ending, progress.position.partition) = (None, None, 0);
+            progress.walk = None;
+            progress.ending = None;
+            progress.position.partition = 0;
         }
     }
     Ok(End::Paused(Flow::Contended))
 }
 
+/// Walks on from `at` through the partitions that the request covers, until the budget of one slice is spent.
 fn slice(
     context: &mut RequestContext,
     request: &Request,
@@ -180,8 +184,9 @@ fn slice(
         walk.restart();
     }
     let mode = if request.command.may_change() { Mode::Write } else { Mode::Read };
-    let (first, mut budget, partitions) =
-        (at.partition, Budget::slice(), sharding.partitions(context.client.db));
+    let first = at.partition;
+    let mut budget = Budget::slice();
+    let partitions = sharding.partitions(context.client.db);
     for number in partitions.filter(|number| *number >= first && cover.contains(*number)) {
         at.partition = number;
         let entered =

@@ -14,14 +14,15 @@ use std::time::Duration;
 const SLOW_NS: u64 = 250_000;
 /// Once slow commands have taken so long together, a break is due.
 const SLICE_NS: u64 = 10_000_000;
-/// A break is so many times shorter than the work before it.
+/// A break lasts this fraction (1/n) of the work before it.
 const WORK_PER_BREAK: u64 = 32;
 const MAX_BREAK_NS: u64 = 20_000_000;
-/// A thread hardly ever loses its core for so long.
+/// A command that takes longer than this was really slow: a thread is hardly ever preempted for that long.
 const LONG_NS: u64 = 100_000_000;
 /// After so long without a slow command, the earlier ones are forgotten.
-const MEMORY_NS: u64 = 200_000_000;
-/// After a JSON command that has taken longer, other clients run before the rest of its pipeline: each has a budget of its own.
+const FORGET_AFTER_NS: u64 = 200_000_000;
+/// A JSON command that takes longer ends its client's turn. Each command has a budget of its own, so a pipeline of them
+/// would keep other clients waiting.
 const LONG_PATH_NS: u64 = 1_000_000;
 
 thread_local! {
@@ -45,15 +46,18 @@ struct Strain {
 impl Strain {
     /// Counts a command that has run from `began_ns` until `now_ns`, when the thread has used `cpu_ns` in all.
     fn add(&mut self, row: usize, began_ns: u64, now_ns: u64, cpu_ns: u64) {
-        // Nobody has read the CPU time at its start, so assume that the thread was busy until then. That would hide a long command
-        // behind the time for which it has waited for its partitions.
-        let (used_ns, took_ns) = (cpu_ns.saturating_sub(self.cpu_ns), now_ns - began_ns);
+        // The CPU time was not read when the command began. So assume that the thread was busy from the last reading
+        // until then, and charge the command with the rest. That undercounts a command that has first waited for its
+        // partitions, so a very long one is charged with up to its whole duration.
+        let used_ns = cpu_ns.saturating_sub(self.cpu_ns);
+        let took_ns = now_ns - began_ns;
         let own_ns = if took_ns > LONG_NS {
             used_ns.min(took_ns)
         } else {
             used_ns.saturating_sub(began_ns.saturating_sub(self.read_ns))
         };
-        (self.read_ns, self.cpu_ns) = (now_ns, cpu_ns);
+        self.read_ns = now_ns;
+        self.cpu_ns = cpu_ns;
         // A script or a transaction is also slow if one of its commands was.
         if own_ns <= SLOW_NS && began_ns >= self.ended_ns {
             return;
@@ -70,7 +74,7 @@ impl Strain {
     }
 
     fn lasts_at(&self, now_ns: u64) -> bool {
-        now_ns < self.ended_ns + MEMORY_NS
+        now_ns < self.ended_ns + FORGET_AFTER_NS
     }
 }
 
@@ -83,7 +87,8 @@ pub(crate) fn watch() {
     STRAIN.set(Some(Strain::default()));
 }
 
-/// Notes a command that has just taken so many `nanos`, and still holds so many `partitions`. If a break is due, the turn of its `client` ends.
+/// Notes a command that has just run for `nanos` ns, and still holds this many `partitions`. Ends the turn of its
+/// `client` if a break is due.
 #[inline(always)]
 pub(crate) fn note(state: &State, client: &mut Client, row: &Row, partitions: usize, nanos: u64) {
     if nanos > SLOW_NS {
@@ -97,7 +102,8 @@ fn note_slow(state: &State, client: &mut Client, row: &Row, partitions: usize, n
     let now_ns = uptime_ns();
     with(|strain| strain.add(row.id, now_ns.saturating_sub(nanos), now_ns, thread_cpu_ns()));
     if partitions > 1 && is_break_due() {
-        // The second half of the break is for those that the rest holds.
+        // The rest holds back other requests for several partitions. It lasts half of the break, and they get the other
+        // half.
         state.keyspace.queue.rest(Duration::from_nanos(break_ns() / 2));
     }
     client.pipeline.ends_batch |=

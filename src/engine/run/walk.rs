@@ -16,9 +16,11 @@ use crate::store::budget::Budget;
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
 use std::time::Duration;
 
-/// For so long a read goes on although its client seems gone. Over TCP, one that has only closed its sending direction looks the same.
+/// How long a read goes on although its client seems gone. Over TCP, a client that has only closed its sending
+/// direction looks the same, and still wants its reply.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
-/// It also gets so much work, by its [`Budget`]s: a short read must not fail because the machine is busy.
+/// The work, by its [`Budget`]s, that such a read may always do. A short read must not fail because the machine is
+/// busy.
 pub(super) const GRACE_WORK_NS: usize = 10_000_000;
 
 /// The reply to a read that is given up. The requests behind it still run, as they would have.
@@ -55,7 +57,8 @@ pub(crate) trait Walk: Send {
     /// Writes the node's answer.
     fn answer(&mut self, out: &mut Output);
 
-    /// Whether another walk would not give the same answer, so that this one's must count although it is unfinished.
+    /// Whether the answer of an unfinished walk must be sent too, as a retry would not give it again. For example, a
+    /// retry cannot count the keys that this walk has removed.
     fn has_counted(&self) -> bool {
         false
     }
@@ -143,7 +146,7 @@ pub(super) enum After {
     Nothing,
     /// Another step.
     Pause,
-    /// Another walk, for this request or else the first.
+    /// Another walk, with these arguments. `None` stands for those that the client has sent.
     Round(Option<OwnedArgs>),
 }
 

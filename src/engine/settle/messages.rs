@@ -18,8 +18,16 @@ use crate::state::clients::client_flag;
 use crate::state::pubsub::notice::{Message, ReleasedRequest};
 use crate::state::pubsub::outbox::{Arrivals, Targets};
 
-/// The place of a step whose forwarded request is being answered.
-const UNPLACED: usize = usize::MAX;
+/// Where a request stands in its batch. Positions sort in the order of the requests.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    /// How many requests were forwarded before it. For a forwarded request, that is its index.
+    forwarded_before: usize,
+    is_forwarded: bool,
+}
+
+/// The position of a step whose forwarded request is being answered, until [`answered`] sets the real one.
+const UNPLACED: Position = Position { forwarded_before: usize::MAX, is_forwarded: true };
 
 /// What a connection has to do for pub/sub before its replies may leave.
 #[derive(Default)]
@@ -30,8 +38,9 @@ pub(crate) struct Messages {
     pub may_have_gap: bool,
     /// The replies that a member has to fill in.
     pub queries: Queries,
-    /// The steps to release, with their places. The forwarded request with index n has place 2 n + 1.
-    steps: Vec<(usize, ReleasedRequest)>,
+    /// The steps to release. A *step* is what one request has left: the holds of its notices, or messages that it has
+    /// published.
+    steps: Vec<(Position, ReleasedRequest)>,
     targets: Targets,
 }
 
@@ -55,14 +64,14 @@ impl Messages {
                 state.find_targets(message, &mut self.targets);
             }
         }
-        self.steps.sort_by_key(|(place, _)| *place);
+        self.steps.sort_by_key(|(position, _)| *position);
         state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
     }
 
     /// Takes the steps of the first `count` forwarded requests, and of the requests before them.
     pub(crate) fn take_first(&mut self, count: usize) -> Messages {
         let mut first = Messages::default();
-        first.steps.extend(self.steps.extract_if(.., |(place, _)| *place < 2 * count));
+        first.steps.extend(self.steps.extract_if(.., |(position, _)| position.forwarded_before < count));
         first.targets.extend(&self.targets);
         first
     }
@@ -72,9 +81,9 @@ impl Messages {
         self.add(UNPLACED, step, targets);
     }
 
-    fn add(&mut self, place: usize, step: ReleasedRequest, targets: &Targets) {
+    fn add(&mut self, position: Position, step: ReleasedRequest, targets: &Targets) {
         self.targets.extend(targets);
-        self.steps.push((place, step));
+        self.steps.push((position, step));
     }
 }
 
@@ -106,8 +115,8 @@ impl Client {
         !self.shared.has_flag(client_flag::SENTINEL) && !state.upstreams.is_proxied_to_redis(self.db)
     }
 
-    /// Whether its first subscription has to wait, which is then arranged. A node that was given up still gets scraps of earlier
-    /// messages, in any order.
+    /// Whether its first subscription has to wait; if so, this sets up the wait. That is needed while other nodes may
+    /// have dropped messages for this one, as some of the earlier messages could still arrive, in any order.
     pub(crate) fn puts_off_subscribing(&mut self, state: &State) -> bool {
         let waits = !self.shared.is_subscribed() && self.hears_other_nodes(state) && state.may_be_given_up();
         if waits {
@@ -138,10 +147,9 @@ impl Client {
 
     /// Discards the unreleased messages that belong to no write.
     pub(crate) fn discard_published(&mut self) {
-        self.conditions
-            .messages
-            .iter_mut()
-            .for_each(|messages| messages.steps.retain(|(_, step)| !step.holds.is_empty()));
+        if let Some(messages) = &mut self.conditions.messages {
+            messages.steps.retain(|(_, step)| !step.holds.is_empty());
+        }
     }
 
     /// Whether requests that have run have messages that are not released yet.
@@ -155,7 +163,7 @@ impl Client {
             .messages
             .iter()
             .flat_map(|messages| &messages.steps)
-            .any(|(place, _)| *place > 2 * index + 1)
+            .any(|(position, _)| position.forwarded_before > index)
     }
 
     /// Whether messages can be released before the end of its batch, which also settles subscriptions and invalidations.
@@ -183,11 +191,8 @@ impl Client {
     }
 
     fn add_step(&mut self, step: ReleasedRequest, targets: &Targets) {
-        self.conditions.messages.get_or_insert_default().add(
-            2 * self.pipeline.forwarded.len(),
-            step,
-            targets,
-        );
+        let position = Position { forwarded_before: self.pipeline.forwarded.len(), is_forwarded: false };
+        self.conditions.messages.get_or_insert_default().add(position, step, targets);
     }
 }
 
@@ -254,8 +259,10 @@ pub(crate) fn answered(client: &mut Client, request: &Forwarded, index: usize) {
         add_reported(client, request);
     }
     if let Some(messages) = &mut client.conditions.messages {
-        let unplaced = messages.steps.iter_mut().rev().take_while(|(place, _)| *place == UNPLACED);
-        unplaced.for_each(|(place, _)| *place = 2 * index + 1);
+        let unplaced = messages.steps.iter_mut().rev().take_while(|(position, _)| *position == UNPLACED);
+        for (position, _) in unplaced {
+            *position = Position { forwarded_before: index, is_forwarded: true };
+        }
     }
 }
 
@@ -263,16 +270,16 @@ pub(crate) fn answered(client: &mut Client, request: &Forwarded, index: usize) {
 /// would otherwise hear of work that was not done. Messages that belong to a write stay, as the write does.
 #[cold]
 pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
-    // Only a read that is sent again is uncounted here, and all requests of its batch have run before.
+    // Here, an uncounted request is a read that is being sent again. All requests of its batch have run, so their
+    // messages stay.
     if request.is_counted
         && let Some(messages) = &mut client.conditions.messages
     {
         let before = messages.steps.len();
-        messages.steps.retain(|(place, step)| {
-            let was_forwarded = place % 2 == 1;
-            *place <= 2 * index || was_forwarded || !step.holds.is_empty()
+        messages.steps.retain(|(position, step)| {
+            position.forwarded_before <= index || position.is_forwarded || !step.holds.is_empty()
         });
-        // Their replies would say that they were delivered.
+        // Close the connection, as the replies to the discarded messages would claim that these were delivered.
         if messages.steps.len() < before {
             client.ending = Ending::Now;
         }

@@ -1,9 +1,10 @@
 //! Replies that are written but not confirmed yet, and what replaces them if they never are.
 //!
-//! A reply waits for the replicas to have what it rests on, and a change also for a check of the lease
-//! ([`Conditions`](super::Conditions)). Both fail if the node loses its partitions meanwhile, as when it is paused.
-//! The outcome of a change is then unknown. A request that has changed nothing is forwarded to the node that serves
-//! its keys by then, unless a later request of the pipeline may have changed them: it would return what that wrote.
+//! A reply waits until the replicas have the changes that it depends on. The reply to a change also waits for a check
+//! of the lease ([`Conditions`](super::Conditions)). Both fail if the node loses its partitions meanwhile, as when it
+//! is paused. The outcome of a change is then unknown. A read is instead forwarded to the node that serves its keys by
+//! then. But if a later request of the pipeline may have changed these keys, the read fails too, as it would see that
+//! change.
 //!
 //! A read that waits for no replica is not listed here. The lease was checked while its partitions were locked, so its
 //! reply was up to date at a moment between the request and the reply, however late that leaves.
@@ -35,12 +36,13 @@ const MAX_KEPT_ENTRIES: usize = 4;
 #[derive(Default)]
 pub(crate) struct Unconfirmed {
     entries: Vec<Entry>,
-    /// The requests that have changed nothing.
+    /// The bytes of the requests that have changed nothing, kept in case they have to run again.
     requests: Vec<u8>,
-    /// What the changes after the first of those have touched.
+    /// What the changes after the first of those requests have touched.
     footprints: Vec<Footprint>,
-    /// Whether one of those may change something if it runs again. All later requests then have to run after it.
-    is_open: bool,
+    /// Whether one of those requests, such as a script, may write if it runs again. All later requests then have to run
+    /// again after it.
+    has_rerunnable_script: bool,
     /// How many messages its scripts and transactions have published. These count as changes: they must not be sent twice.
     pub published: u32,
 }
@@ -135,8 +137,8 @@ impl Before {
             if config.renamed().is_empty() { None } else { rename::resolve(config, args).ok().flatten() };
         let ran = || table::by_number(context.client.shared.command.load(Ordering::Relaxed));
         let command = row.filter(|_| own.is_none()).unwrap_or_else(ran).command;
-        let (args, is_script) =
-            (own.as_ref().map_or(args, OwnedArgs::as_args), command.flags.has(flag::SCRIPT));
+        let args = own.as_ref().map_or(args, OwnedArgs::as_args);
+        let is_script = command.flags.has(flag::SCRIPT);
         let is_silent = context.out.len() == self.output_len;
         if !only_reads(command) && (!is_script || self.has_changed(context)) {
             let sharding = context.state.keyspace.sharding();
@@ -145,9 +147,9 @@ impl Before {
             });
         }
         // The replies to WATCH and the like say nothing about the data.
-        let tells = !is_silent && (is_script || command.flags.has(flag::READONLY));
-        if self.is_doubtful(context, is_script) && tells {
-            context.client.unconfirmed.is_open |= !only_reads(command);
+        let reveals_data = !is_silent && (is_script || command.flags.has(flag::READONLY));
+        if self.is_doubtful(context, is_script) && reveals_data {
+            context.client.unconfirmed.has_rerunnable_script |= !only_reads(command);
             let write = |out: &mut Vec<u8>| match own {
                 Some(_) => args.write_request(out),
                 None => out.extend_from_slice(raw),
@@ -168,7 +170,7 @@ impl Before {
             let did = Did::Watched(context.out.proto);
             self.list(context, false, did);
         } else {
-            context.client.unconfirmed.is_open |= transaction.may_change;
+            context.client.unconfirmed.has_rerunnable_script |= transaction.may_change;
             self.read(context, Form::Transaction, false, |out| out.extend_from_slice(requests));
         }
     }
@@ -192,9 +194,11 @@ impl Before {
         // A script may unlock its partitions, and lock further ones.
         let is_in_time = if is_script { lease.passes(cluster) } else { lease.epoch == cluster.lease_epoch() };
         lease.is_due = !is_in_time;
-        // Later requests should not get in the way of running it again.
+        // End the batch after such a script. If later requests used its keys, it could not run again.
         client.pipeline.ends_batch |= !is_in_time && is_script;
-        !is_in_time || client.conditions.waits.additions() != self.waits || client.unconfirmed.is_open
+        !is_in_time
+            || client.conditions.waits.additions() != self.waits
+            || client.unconfirmed.has_rerunnable_script
     }
 
     /// Ends a request whose reply need not be listed.
@@ -353,7 +357,8 @@ impl Unconfirmed {
     pub(crate) fn served(client: &mut Client, waiter: &Waiter, reply: Range<usize>) {
         let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
         let caller = Requester { db: waiter.db, ..Requester::of(client, waiter.proto) };
-        let (forwarded, this) = (client.pipeline.forwarded.len(), &mut client.unconfirmed);
+        let forwarded = client.pipeline.forwarded.len();
+        let this = &mut client.unconfirmed;
         let did = if only_reads(command) && !reply.is_empty() {
             let start = this.requests.len();
             args.write_request(&mut this.requests);
@@ -375,6 +380,10 @@ impl Unconfirmed {
         out: &Output,
         answered: Answered,
     ) -> Vec<(Range<usize>, Revised)> {
+        debug_assert!(
+            self.entries.last().is_none_or(|last| last.reply.end <= out.len()),
+            "output was sent while replies were listed"
+        );
         let Answered { mut requests, mut answers, unconfirmed, footprints, .. } = answered;
         let Unconfirmed { mut entries, requests: bytes, footprints: touched, .. } = self;
         let mut later = Later { state, changed: Footprints::default(), used: Footprints::default() };
@@ -395,7 +404,7 @@ impl Unconfirmed {
     }
 }
 
-/// The requests of a pipeline after the one that is looked at, as far as they do not run again.
+/// The requests that come later in the pipeline than the one being revised, except those that will run again.
 struct Later<'s> {
     state: &'s State,
     /// What they may have changed.
@@ -456,7 +465,8 @@ impl Later<'_> {
         }
     }
 
-    /// Whether the client could tell that `request` has run after them.
+    /// Whether these later requests conflict with `request`, so that the client could notice if it ran again after
+    /// them.
     fn are_in_the_way(&self, request: &Forwarded) -> bool {
         let later = if request.parts.iter().all(part_only_reads) { &self.changed } else { &self.used };
         // An unsharded database keeps the order of all its keys.
@@ -488,8 +498,10 @@ fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
     if form == Form::Memcached {
         return memcache::read_again(state, bytes);
     }
-    let (mut parser, limits) = (RequestParser::new(), Limits { max_bulk: bytes.len(), ..Limits::default() });
-    let (mut requests, mut footprints) = (SmallVec::<[OwnedArgs; 1]>::new(), Vec::new());
+    let mut parser = RequestParser::new();
+    let limits = Limits { max_bulk: bytes.len(), ..Limits::default() };
+    let mut requests = SmallVec::<[OwnedArgs; 1]>::new();
+    let mut footprints = Vec::new();
     let mut commands = Vec::new();
     while !bytes.is_empty() {
         let consumed = parser.parse(bytes, &limits).ok()??.consumed;

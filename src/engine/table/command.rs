@@ -254,7 +254,8 @@ impl Command {
         self.flags.any(flag::WRITE | flag::MAY_REPLICATE | flag::SCRIPT)
     }
 
-    /// Whether a request for other nodes takes the way of blocking ones. A read of one stream without BLOCK is a plain request.
+    /// Whether a forwarded request runs as attempts, as blocking ones do (`routing/blocking.rs`). A read of one stream
+    /// without BLOCK is a plain request.
     #[inline]
     pub(crate) fn needs_attempts(&self, args: Args) -> bool {
         self.flags.has(flag::BLOCKING) && !self.reads_one_stream_at_once(args)

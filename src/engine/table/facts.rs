@@ -41,13 +41,14 @@ pub(crate) enum Fact {
     Restores,
     /// Calls a script by its digest.
     CallsDigest,
-    /// Works on the scripts that can be called so.
+    /// Manages the scripts that are called by their digests.
     KeepsScripts,
     /// Calls a function of a library.
     CallsFunction,
-    /// Keeps its arguments outside the data, although `maxmemory` allows it as in Redis.
+    /// Keeps its arguments in memory outside the keys. As in Redis, `maxmemory` does not refuse it, but the process's
+    /// limit does.
     KeepsMemory,
-    /// May add to the data, although `maxmemory` allows it as in Redis, since it also helps to free memory.
+    /// May add to the data. As in Redis, `maxmemory` does not refuse it, since it also helps to free memory.
     MayGrow,
     /// Compiles a script or a library.
     Compiles,
@@ -55,7 +56,8 @@ pub(crate) enum Fact {
     ReadsStrings,
     /// Reads a string as a number, which memcached may have padded.
     Counts,
-    /// Locks and limiters look at their key with it, although it may write. A run that finds the key missing so is not blind.
+    /// Locks and rate limiters use it to check their key, although it may write. A transaction or script that finds the
+    /// key missing in this way may write it in spite of a tombstone (`keys/cached/runs.rs`).
     LooksFirst,
     /// Changes keys that COMMAND INFO calls read-only, as in Redis.
     ChangesReadKeys,
@@ -89,7 +91,7 @@ pub(crate) enum Fact {
     KeepsCaching,
     /// In proxy mode, it need not wait for the replies to earlier requests.
     AheadOfProxied,
-    /// A further COUNT may be added to its arguments, and then holds.
+    /// Another COUNT may be appended to its arguments, and overrides an earlier one.
     RepeatsCount,
     /// Its cursor means nothing to another copy of its key.
     ScansKey,
@@ -101,7 +103,7 @@ pub(crate) enum Fact {
     Foreign,
     /// It exists on `sentinel-port`.
     OfSentinel,
-    /// It does not, although its container does.
+    /// It does not exist on `sentinel-port`, although its container does.
     NotOfSentinel,
     /// It may change the name of its connection.
     NamesClient,
@@ -124,7 +126,7 @@ pub(crate) enum InProxy {
     NamesVersion,
     /// The servers answer it, although it has no keys.
     Passed,
-    /// They do if they are whole Redis servers.
+    /// The servers answer it if they are whole Redis servers.
     PassedToRedis,
     /// It concerns channels. These are at the servers if those speak RESP, and else at this node.
     Publishes,

@@ -134,7 +134,8 @@ pub(crate) fn part_changes(part: &Part) -> bool {
         || matches!(part.target, Target::Partitions(_)) && part.form == Form::Single && is_sliced()
 }
 
-/// Whether a part is a read that later changes of its keys have to wait for, as no record can hold its answer.
+/// Whether a part is a read whose answer cannot be recorded. Later changes of its keys have to wait for it, or a retry
+/// would see them.
 pub(crate) fn is_unrecordable_read(state: &State, db: usize, part: &Part) -> bool {
     // A cache without replicas would pay for this with every pipeline, and loses its keys with its node anyway.
     !part_changes(part)

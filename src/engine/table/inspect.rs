@@ -32,7 +32,7 @@ pub(crate) struct Inspect {
     pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
     /// The number of elements that a list must have for a waiting request.
     pub(crate) least_elements: fn(Args) -> usize,
-    /// The group that a request reads on, and how many of its new entries it takes at most.
+    /// The consumer group that a request reads from, and the most new entries that it takes.
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
@@ -65,7 +65,7 @@ pub(crate) struct Inspect {
     pub(crate) key_pattern: fn(Args<'_>) -> Option<&[u8]>,
     /// For a command that may block: its timeout; `None` if the request does not block.
     pub(crate) timeout: fn(Args<'_>) -> Option<Timeout<'_>>,
-    /// Why CLUSTER EACH does not run a request, if there is more to say than that it runs only others.
+    /// Why CLUSTER EACH refuses a request, if there is a more helpful reason than the general one.
     pub(crate) refusal_on_each: fn(Args) -> Option<&'static str>,
     /// For a command with [`Fact::Completed`](super::facts::Fact::Completed): the request that runs in place of this one, if any. It has
     /// in its arguments what it needs of the connection, so any node can run it.

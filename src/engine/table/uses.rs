@@ -51,7 +51,8 @@ pub(crate) fn named_uses(
 ) -> Uses {
     let may_give_version = command.is(Fact::NeedsPrimary) && command.is(Fact::UsesExtras);
     let writes = (command.may_change() && !command.flags.has(flag::SCRIPT)) || may_give_version;
-    let (mut all, read) = (Uses::new(), read_mode(state, db));
+    let mut all = Uses::new();
+    let read = read_mode(state, db);
     spec::visit(command, args, &mut |at, usage| {
         let is_source = command.keys.len() > 1 && usage.contains(&Usage::RO);
         let mode = if writes && !is_source { Mode::Write } else { read };
@@ -60,7 +61,8 @@ pub(crate) fn named_uses(
     if let Some((other, key)) = other_database(command, args) {
         all.push(Use::of(sharding.partition_of(other, key), other, key, Mode::Write));
     }
-    // Replicas run such a command only at the commit, and another reader must not have let its sources expire by then.
+    // Replicas replay a write within one partition only at the commit. So its sources are locked for writing too:
+    // otherwise another reader could remove one as expired before then.
     if writes && all.iter().all(|lock| lock.partition == all[0].partition) {
         all.iter_mut().for_each(|lock| lock.mode = Mode::Write);
     }

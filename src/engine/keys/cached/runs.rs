@@ -20,7 +20,7 @@ use shoal_protocol::resp::Args;
 pub(super) struct Run {
     /// See [`Tombstone::run`](crate::store::db::Tombstone::run); `None` until it is needed.
     number: Option<i64>,
-    /// `None` for a single command.
+    /// The keys to which the cache has given lifetimes during the run; `None` for a single command.
     timed: Option<Timed>,
 }
 
@@ -53,10 +53,12 @@ impl Keys<'_> {
     /// Notes that the cache has given `key` a lifetime, in place of the `old` expiry.
     pub(super) fn note_timed(&mut self, key: &[u8], old: Option<i64>) {
         let db = self.db;
-        self.rare().pending.run.timed.iter_mut().for_each(|timed| timed.note(db, key, old));
+        if let Some(timed) = &mut self.rare().pending.run.timed {
+            timed.note(db, key, old);
+        }
     }
 
-    /// Whether the run is to take `key` for one without a lifetime, as the cache has only just given it one.
+    /// Whether `key` must appear to have no lifetime, as the cache has given it one only during this run.
     #[inline]
     pub(crate) fn is_lifetime_hidden(&self, key: &[u8]) -> bool {
         self.has_default_lifetime(key) && {

@@ -20,9 +20,10 @@ use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 
-/// Elements of a list are saved one by one if they are fewer than one in so many: its listpacks are copied faster.
+/// Elements of a list are saved one by one only if they are at most this fraction (1/n) of it. Beyond that, copying its
+/// listpacks is faster.
 const FEW_OF_LIST: usize = 8;
-/// Up to so many removed elements are saved by their indexes. Putting one back takes a search for its listpack.
+/// The most elements removed by LREM that are saved by their indexes. Putting one back takes a search for its listpack.
 const FEW_MATCHES: usize = 1000;
 
 /// What to save of a value.
@@ -141,7 +142,8 @@ fn pop_count(command: &Command, args: Args) -> Option<usize> {
 }
 
 fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLimits) -> Option<Before> {
-    let (len, may_block) = (list.len(), command.flags.has(flag::BLOCKING));
+    let len = list.len();
+    let may_block = command.flags.has(flag::BLOCKING);
     let side = |arg: &[u8]| {
         [("left", End::Front), ("right", End::Back)]
             .into_iter()
@@ -229,7 +231,8 @@ fn of_zset(command: &Command, args: Args, zset: &ZSet) -> Option<Part> {
         let (len, count) = (zset.len(), pop_count(command, args)?.min(zset.len()));
         Some([0..count, len - count..len])
     };
-    // If the members may not fit, the whole value is asked for, which can be refused.
+    // If the members may not fit into memory, save the whole value instead. That asks for memory first, and so can be
+    // refused.
     let if_few = |ranks: Range<usize>| {
         let bytes = ranks.len() * (zset.weight() / zset.len().max(1));
         memory::fits(Copies::Message, bytes).then_some(ranks)

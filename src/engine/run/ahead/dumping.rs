@@ -29,7 +29,8 @@ pub(super) fn slice(context: &mut RequestContext, keys: &mut Keys, key: &[u8]) -
         let has_ended = dumping.lock().has_ended();
         // After FLUSHDB or SWAPDB, the request starts again.
         let has_lost_table = !has_gone_on && !has_ended;
-        // A client that caches what it reads would never hear of the write that has completed its dump.
+        // A write to the key has finished the dump with the old value. A client that caches would get no invalidation
+        // for that write, so it starts again.
         let is_stale = !has_gone_on && context.client.tracking.is_some();
         if has_lost_table || is_stale {
             *progress = None;

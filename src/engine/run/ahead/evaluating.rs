@@ -1,7 +1,8 @@
 //! Has another thread evaluate the JSON paths of a request, if that takes long. It works on clones of the documents.
 //!
-//! Only an evaluation tells what a path costs, so the worker first tries with a small budget. A read answers with the documents
-//! as they were then. A write uses its result only if they are unchanged.
+//! The cost of a path is known only once it is evaluated, so the worker first tries itself, with a small budget. A read
+//! answers with the documents as they were when they were cloned. A write uses the result only if they have not changed
+//! since.
 
 use super::{Ahead, Pause};
 use crate::engine::client::Client;
@@ -61,7 +62,8 @@ pub(in crate::engine::run) struct Snapshot {
 
 /// The work for one request.
 pub(in crate::engine::run) enum Evaluating {
-    /// No thread starts until the next call, as routing drops a read that cannot be answered at once and begins it anew.
+    /// The thread starts only at the next call. Routing may drop a read that is not answered at once, and start it
+    /// again.
     Planned(Arc<Snapshot>),
     Running(Arc<Snapshot>, Job<Outcome>),
     Over(Arc<Snapshot>, Option<Outcome>),

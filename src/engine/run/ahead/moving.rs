@@ -38,7 +38,7 @@ pub(crate) struct Move<'a> {
     pub(super) db: usize,
     key: &'a [u8],
     replaces: bool,
-    /// What that takes if it has effects, and is never undone.
+    /// What the command will use, assuming that it is replicated and need not be undoable.
     pub(crate) wants: Wants,
 }
 
@@ -94,7 +94,7 @@ pub(super) fn is_large(entry: &Entry) -> bool {
 impl Moving {
     /// The work on `entry` of database `db`; `None` if there is little, or no memory for it.
     pub(crate) fn plan(state: &State, db: usize, entry: &Entry, mut wants: Wants) -> Option<Moving> {
-        // The others are copied in large blocks, or share them.
+        // Strings and the values of modules need no copy ahead: they share their memory, or are copied in large blocks.
         wants.copy &= matches!(entry.value(), ValueRef::Object(object) if !object.is_of_module());
         if !(is_large(entry) && (wants.encoded || wants.copy)) {
             return None;
@@ -124,13 +124,16 @@ impl Moving {
         let pause = self.step_in(state, &mut partition);
         drop(partition);
         if pause.is_none() {
-            (self.stage, self.memory) = (Stage::Over, Account::default());
+            self.stage = Stage::Over;
+            self.memory = Account::default();
         }
         pause
     }
 
     fn step_in(&mut self, state: &State, partition: &mut Partition) -> Option<Pause> {
-        let (table, h, now_ns) = (&mut partition.dbs[self.db], hash(&self.key), uptime_ns());
+        let table = &mut partition.dbs[self.db];
+        let h = hash(&self.key);
+        let now_ns = uptime_ns();
         match self.stage {
             Stage::Planned if table.is_attended(h, now_ns) => return Some(Pause::Wait),
             Stage::Planned => table.list_shelf(h, &self.key, &self.shelf, now_ns),

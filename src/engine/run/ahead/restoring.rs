@@ -87,7 +87,8 @@ impl Restoring {
     }
 }
 
-/// The result is `None` for lack of memory. The command needs less, as it has no second payload.
+/// Starts the thread. Its result is `None` if memory ran out. The command then decodes the payload itself, which may
+/// still succeed, as it needs no second copy of that.
 fn decode(state: &State, payload: Vec<u8>, is_sent: bool) -> Job<Option<Restored>> {
     let (limits, leniency) = (encoding::limits(state), leniency(state));
     let copies = if is_sent { 1 + state.copies_of_a_change() } else { 0 };

@@ -1,8 +1,11 @@
 //! First come, first served, although a guest (`state/clients/guests.rs`) needs a round trip to take its element.
 //!
-//! As many guests are woken as the key has elements for. Blocking requests behind them see only the rest, and take it after them.
-//! The connection that has filled the key also waits for them before it reads or trims that, as in Redis they would have been served by then.
-//! For other commands a promise is no lock, as they could starve: another client's LPOP takes what is there.
+//! A key wakes as many guests as it has elements for, and these elements are *promised* to them. Blocking requests
+//! further back in the queue see only the remaining elements, and take them after the guests.
+//!
+//! The connection that has pushed the elements also waits for the guests before it reads or trims the key, as Redis
+//! would have served them by then. Other commands ignore promises, as they could starve otherwise: another client's
+//! LPOP takes what is there.
 
 use crate::engine::client::{Client, Waiting};
 use crate::engine::table::command::{Command, Cx, Group, flag};
@@ -46,8 +49,9 @@ impl Promised {
         Promised::among(partition.waiters(db, key).take_while(|waiter| !is_own(waiter)))
     }
 
-    /// What a request has to leave of all that is [promised before it](Promised::before). A guest on several partitions may take from another key, or have
-    /// done so, and a pop must not pass over its first key for that.
+    /// The part of [`Promised::before`] that a request must really leave alone. Guests that wait on several partitions
+    /// do not count. They may take from another key, or have done so already, and a pop must not skip its first key
+    /// because of them.
     pub(crate) fn firmly_before(
         partition: &Partition,
         db: usize,
@@ -133,7 +137,9 @@ impl Promised {
     }
 
     fn share(&self, command: &Command, args: Args) -> Option<&Share> {
-        self.0.first()?;
+        if self.0.is_empty() {
+            return None;
+        }
         let (pool, _) = demand(command, args)?;
         self.0.iter().find(|share| (share.kind, &*share.group) == pool)
     }
@@ -158,20 +164,22 @@ fn queue_of<'h>(held: &'h Held<'_>, state: &State, db: usize, key: &[u8]) -> Opt
 
 /// Whether a blocking request has to treat `key` as empty, as all that it has is promised to those in front.
 pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
-    let (db, may_wait) = (cx.keys.db, cx.client.request.waiting != Waiting::Denied);
+    let db = cx.keys.db;
+    let may_wait = cx.client.request.waiting != Waiting::Denied;
     may_wait
         && cx.state.cluster.is_on()
         // Its client has been given the element already.
         && !cx.keys.is_replaying()
         && queue_of(cx.keys.held(), cx.state, db, key).is_some_and(|partition| {
-            let (entry, is_own) =
-                (partition.dbs[db].find(hash(key), key), |it: &Waiter| it.author == cx.client.author);
+            let entry = partition.dbs[db].find(hash(key), key);
+            let is_own = |waiter: &Waiter| waiter.author == cx.client.author;
             entry.is_some()
                 && Promised::firmly_before(partition, db, key, is_own).exhausts(entry, cx.command, args)
         })
 }
 
-/// Uses up the promises to a request that is about to run; false if it has to wait for the attempt of a guest.
+/// Call this before a request runs: it uses up the promises made to it. Returns false if it must first wait for a
+/// guest's attempt.
 #[inline]
 pub(crate) fn take_turn(
     state: &State,
@@ -221,7 +229,9 @@ fn meets_own_promise(state: &State, client: &Client, command: &Command, args: Ar
 #[inline(never)]
 fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> bool {
     let is_own = |it: &Waiter| it.author == client.author && it.standing() == Some(Standing::Promised);
-    let (db, mut own, mut is_delayed) = (client.db, Vec::new(), false);
+    let db = client.db;
+    let mut own = Vec::new();
+    let mut is_delayed = false;
     spec::visit(command, args, &mut |at, _| {
         if let Some(partition) = queue_of(held, state, db, &args[at])
             && let Some(waiter) = partition.waiters(db, &args[at]).find(|waiter| is_own(waiter))
@@ -230,13 +240,14 @@ fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &
             own.extend(&waiter.guest);
         }
     });
+    // `pass` changes each guest, so this must not stop at the first.
     if !is_delayed && own.iter().filter(|guest| guest.pass()).count() > 0 {
         state.cluster.note_release();
     }
     !is_delayed
 }
 
-/// Lets a guest whose attempt has found nothing at `key` wait on in its place.
+/// Puts a guest back to sleep after its attempt has found nothing at `key`. It keeps its place in the queue.
 pub(super) fn wait_on(cx: &Cx, key: &[u8]) {
     let queue = queue_of(cx.keys.held(), cx.state, cx.keys.db, key).into_iter();
     let own = queue.flat_map(|it| it.waiters(cx.keys.db, key)).filter(|it| it.author == cx.client.author);

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// No reply in RESP begins with this byte.
 const MARK: u8 = 2;
 
-/// An attempt that was in vain.
+/// The answer to an attempt that has found nothing to take.
 pub struct Vain {
     /// The request to make from now on: XREAD has the ids that `$` stood for.
     pub(crate) request: OwnedArgs,
@@ -23,7 +23,7 @@ impl Vain {
         answer
     }
 
-    /// Whether `answer` is such a one.
+    /// Whether `answer` says that the attempt has found nothing, and is not a reply.
     pub(crate) fn is(answer: &[u8]) -> bool {
         answer.first() == Some(&MARK)
     }
