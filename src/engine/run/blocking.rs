@@ -582,15 +582,23 @@ pub fn answer_unblocked(
 
 /// Closes the connection of `client` at an administrator's order, without losing a job that it has taken.
 pub(crate) fn kill(state: &State, client: &ClientShared) {
-    let last = Some(client.command.load(Ordering::Relaxed)).filter(|row| *row < table::rows().len());
-    let flags = last.map(|row| table::by_number(row).command.flags);
-    if flags.is_some_and(|flags| flags.has(flag::BLOCKING) && flags.has(flag::WRITE))
+    if takes_jobs(client.command.load(Ordering::Relaxed))
         && !state.upstreams.is_proxied(client.db.load(Ordering::Relaxed))
     {
         state.clients.kill_consumer(client);
     } else {
         state.clients.kill(client);
     }
+}
+
+/// Whether the command with this `number` waits for an element and takes it. A connection without a command has a number beyond
+/// the table.
+fn takes_jobs(number: usize) -> bool {
+    if number >= table::len() {
+        return false;
+    }
+    let flags = table::by_number(number).command.flags;
+    flags.has(flag::BLOCKING) && flags.has(flag::WRITE)
 }
 
 /// Cancels a connection's wait; false if the request is being served at this moment.
@@ -621,5 +629,17 @@ mod tests {
         assert_eq!(limit(20), Ok(Some(Duration::from_millis(20))));
         assert_eq!(limit(i64::MAX as u64), Err(error::TIMEOUT_OUT_OF_RANGE));
         assert_eq!(limit(u64::MAX), Err(error::TIMEOUT_OUT_OF_RANGE));
+    }
+
+    /// The last rows of the table were taken for no command, so CLIENT KILL could drop what BZPOPMIN had popped.
+    #[test]
+    fn every_blocking_pop_takes_jobs() {
+        let takes = |name: &str| takes_jobs(table::by_name(name.as_bytes()).expect(name).id);
+        for name in
+            ["blpop", "blmove", "brpoplpush", "blmpop", "bzpopmin", "bzpopmax", "bzmpop", "xreadgroup"]
+        {
+            assert!(takes(name), "{name}");
+        }
+        assert!(!takes("xread") && !takes("lpop") && !takes_jobs(usize::MAX));
     }
 }
