@@ -80,6 +80,17 @@ fn names_expired(state: &State, db: usize, command: &Command, args: Args, held: 
     has_any
 }
 
+/// The same for the `queue` of a transaction, which begins in `db` and may select others.
+fn queue_names_expired(state: &State, mut db: usize, queue: &[(&Row, OwnedArgs)], held: &Held<'_>) -> bool {
+    for (row, args) in queue {
+        if names_expired(state, db, row.command, args.as_args(), held) {
+            return true;
+        }
+        db = selected(state, row.command, args.as_args()).unwrap_or(db);
+    }
+    false
+}
+
 fn is_expired(state: &State, db: usize, key: &[u8], held: &Held<'_>) -> bool {
     let own = state.keyspace.partition_of(db, key);
     let entry = held
@@ -112,8 +123,8 @@ pub(super) fn of_transaction(
     let watched = client.watching.all();
     all.extend(watched.map(|(db, key)| Use::of(state.keyspace.partition_of(db, key), db, key, Mode::Read)));
     let is_by_key = is_one_key(&all) && !queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
-    let has_expired =
-        || queue.iter().any(|(row, args)| names_expired(state, db, row.command, args.as_args(), held));
+    let first_db = client.db;
+    let has_expired = || queue_names_expired(state, first_db, queue, held);
     pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held, has_expired)
 }
 
