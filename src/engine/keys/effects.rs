@@ -7,7 +7,7 @@ use crate::engine::table;
 use crate::engine::table::command::{Command, Databases};
 use crate::engine::table::facts::Fact;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::DbKey;
+use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::completions::Attempt;
 use crate::state::replication::staging::is_worth_staging;
 use crate::state::replication::{Replication, Waits, effect, exported, logged};
@@ -151,18 +151,20 @@ impl<'a> Keys<'a> {
             return;
         }
 
-        if !self.held[at].1.is_followed() {
-            let mut bytes = 0;
-            self.held[at].1.note_command(db, now_ms, args.inspect(|word| bytes += word.len()));
-            return self.count_unsent(bytes);
-        }
-        let args = OwnedArgs::from_iter(args);
-        if table::find(args.as_args()).is_ok_and(|row| self.export_command(at, row.command, args.as_args())) {
-            self.held[at].1.note_command(db, now_ms, args.as_args().iter());
+        let before = effects_bytes(&mut self.held[at].1);
+        if self.held[at].1.is_followed() {
+            let args = OwnedArgs::from_iter(args);
+            let args = args.as_args();
+            if table::find(args).is_ok_and(|row| self.export_command(at, row.command, args)) {
+                self.held[at].1.note_command(db, now_ms, args.iter());
+            } else {
+                self.held[at].1.note_states();
+            }
         } else {
-            self.held[at].1.note_states();
+            self.held[at].1.note_command(db, now_ms, args);
         }
-        self.count_unsent(args.as_args().extent());
+        let after = effects_bytes(&mut self.held[at].1);
+        self.count_unsent(after.saturating_sub(before));
     }
 
     /// Lets replicas run a `command` that makes the latest change of its key, if they would otherwise be sent a long string.
@@ -210,10 +212,9 @@ impl<'a> Keys<'a> {
                 // A transaction may hold all partitions, of which each command changes few.
                 _ if !partition.replication.as_ref().is_some_and(|own| own.has_changed()) => {}
                 _ => {
-                    let before = partition.replication.as_mut().map_or(0, |own| own.effects().len());
+                    let before = effects_bytes(partition);
                     partition.note_states();
-                    let after = partition.replication.as_mut().map_or(0, |own| own.effects().len());
-                    values_bytes += after.saturating_sub(before);
+                    values_bytes += effects_bytes(partition).saturating_sub(before);
                 }
             }
         }
@@ -348,4 +349,9 @@ impl<'a> Keys<'a> {
 #[inline]
 fn has_effects_or_messages(own: &mut Replication) -> bool {
     !own.effects().is_empty() || own.notice().is_some()
+}
+
+/// The length of the effects that the current command has written in `partition`.
+fn effects_bytes(partition: &mut Partition) -> usize {
+    partition.replication.as_mut().map_or(0, |own| own.effects().len())
 }
