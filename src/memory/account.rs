@@ -14,8 +14,8 @@ use super::reserve::{USED_UP, note_pressure};
 use super::room::measure_before;
 use super::{ALWAYS_ALLOWED, Copies, For, SMALL_BYTES, bytes_aside, room};
 use crate::process::uptime_ns;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// Replies up to this length are in no account, and never wait.
 pub(crate) const SMALL_REPLY_BYTES: usize = 64 << 10;
@@ -223,6 +223,18 @@ pub(crate) fn is_beyond_budget(bytes: usize) -> bool {
 /// now may fit later.
 pub(crate) fn is_taken_by_others(own: usize) -> bool {
     bytes_aside().saturating_sub(own) > budget()
+}
+
+/// [`is_taken_by_others`], now or when that was last asked a moment ago. A crowd of transactions that has just freed its
+/// buffers still has undo logs and votes, which count as data.
+pub(crate) fn was_taken_by_others(own: usize) -> bool {
+    const MOMENT_NS: u64 = 500_000_000;
+    static UNTIL_NS: AtomicU64 = AtomicU64::new(0);
+    let now_ns = uptime_ns();
+    if is_taken_by_others(own) {
+        UNTIL_NS.store(now_ns + MOMENT_NS, Relaxed);
+    }
+    now_ns < UNTIL_NS.load(Relaxed)
 }
 
 /// Whether replies take twice the budget.

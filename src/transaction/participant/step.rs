@@ -37,11 +37,11 @@ pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let state = &*net.worker().state;
     let read_bytes = copy::weigh(net, &step).await;
-    let _memory = match copy::grant_for(state, &mut step, read_bytes) {
+    let _step_account = match copy::grant_for(state, &mut step, read_bytes) {
         Ok(account) => account,
         Err(refusal) => return refusal,
     };
-    let (mut runner, deferred, _copies) = match lock_and_work(net, &mut step, read_bytes).await {
+    let (mut runner, deferred, _copies_account) = match lock_and_work(net, &mut step, read_bytes).await {
         Ok(worked) => worked,
         Err(answer) => return answer,
     };
@@ -60,13 +60,14 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     }
     // The replies may have to wait for replicas. This node's own transactions have an account already.
     let bytes = if step.id.node == state.cluster.me() { 0 } else { reply_bytes(&stepped.outputs) };
-    let Some(_replies) = Account::for_peer(bytes) else {
+    let Some(_replies_account) = Account::for_peer(bytes) else {
         limits::close_stalled(state, net.worker().stats());
         return Answer::Paused;
     };
     let mut held = enter(net, step.held).await;
     let mut response = Response::new(net);
-    (response.waits, response.syncs) = (waits, syncs);
+    response.waits = waits;
+    response.syncs = syncs;
     if !serves(state, &held) || !held.iter().all(|(_, partition)| partition.is_open_to(step.id)) {
         return Answer::Refused;
     }
@@ -92,8 +93,8 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     response.confirm(answer).await
 }
 
-/// Whether there is memory for the replies of many transactions with these `deferred` commands. They run after the commit, when
-/// they can neither wait nor be repeated.
+/// Whether there is memory for the replies of these `deferred` commands. They run after the commit, when they can neither wait
+/// nor be repeated. Any number of such transactions may be in flight, so there must be room for a crowd of them.
 fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred) -> bool {
     let mut bytes = 0;
     for (number, partition) in held.iter() {
@@ -176,7 +177,7 @@ async fn lock_and_work(
         for (_, partition) in &mut held {
             partition.suspend();
         }
-        // Otherwise the other commands would be committed, only because other requests came at the same time.
+        // Start again, rather than commit without a command that has failed only because other requests have the memory.
         if runner.is_crowded_out() && net.unix_ns().saturating_sub(step.age) < MEMORY_PATIENCE_NS {
             return Err(Answer::Paused);
         }
@@ -185,6 +186,7 @@ async fn lock_and_work(
             break;
         }
     }
+    // A later time than the step's tells the coordinator that its own was too early (`attempt/time.rs`).
     if step.now_ms.is_some() {
         let has_waited_long = step.is_first && waited_ns > MAX_TIMELY_WAIT_NS;
         runner.stepped.now_ms =
@@ -224,7 +226,7 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
     if is_foreign && is_paused(state, step) {
         return Err(Answer::Paused);
     }
-    if writes_to_any(step, |db| make_room(worker, db) == Room::None || memory::is_short()) {
+    if grows_any(step, |db| make_room(worker, db) == Room::None || memory::is_short()) {
         return Err(Answer::NoMemory);
     }
     if step.writes && state.snapshots.concern_requests() {
@@ -257,15 +259,15 @@ fn is_paused(state: &State, step: &Step) -> bool {
     paused == Paused::All && step.work.iter().any(is_for_client)
 }
 
-/// Whether any database that `step` may write to `is_such`.
-fn writes_to_any(step: &Step, is_such: impl Fn(usize) -> bool) -> bool {
+/// Whether `step` may take more memory in any database for which `predicate` holds.
+fn grows_any(step: &Step, predicate: impl Fn(usize) -> bool) -> bool {
     step.needs_memory
         && step.work.iter().any(|work| match work {
-            Work::Call(call) | Work::Defer(_, call) => is_such(call.db),
+            Work::Call(call) | Work::Defer(_, call) => predicate(call.db),
             // A delegated transaction only copies here. Its changes arrive after the commit, when they can no longer be
             // refused.
-            Work::Copy { wanted, .. } if step.end != End::Continue => is_such(wanted.reads.db),
-            Work::Apply(_, change) => change.keys.iter().any(|(db, _)| is_such(*db)),
+            Work::Copy { wanted, .. } if step.end != End::Continue => predicate(wanted.reads.db),
+            Work::Apply(_, change) => change.keys.iter().any(|(db, _)| predicate(*db)),
             _ => false,
         })
 }
@@ -276,7 +278,10 @@ async fn await_eviction(net: &Net, step: &Step) {
     let worker = net.worker();
     let must_wait =
         |db| make_room(worker, db) == Room::Wanted && evict::is_outrun(&worker.state, unix_ms(), db);
-    for _ in (0..MAX_ROUNDS).take_while(|_| writes_to_any(step, must_wait)) {
+    for _ in 0..MAX_ROUNDS {
+        if !grows_any(step, must_wait) {
+            return;
+        }
         net.give_way().await;
     }
 }

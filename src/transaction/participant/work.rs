@@ -75,7 +75,7 @@ impl Runner {
     /// Whether a command has lacked memory that other requests have.
     pub(in crate::transaction) fn is_crowded_out(&self) -> bool {
         (self.has_lacked_memory || self.replies.has_dropped)
-            && memory::is_taken_by_others(self.replies.bytes())
+            && memory::was_taken_by_others(self.replies.bytes())
     }
 
     /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.
@@ -193,7 +193,7 @@ impl Runner {
         self.out.proto = if call.resp3 { Proto::Resp3 } else { Proto::Resp2 };
         let hits = stats.hits.get();
         let misses = stats.misses.get();
-        let mut lacks_undo = false;
+        let mut was_refused = false;
         let (result, nanos) = worker.with_site_in_batch(&mut self.client, &mut self.out, |context| {
             let mut keys = context.keys(std::mem::take(held), Routed::new());
             keys.set_time(self.stepped.now_ms);
@@ -212,7 +212,7 @@ impl Runner {
             } else {
                 Ok(keys.holding_events(execute))
             };
-            lacks_undo = ran.is_err();
+            was_refused = ran.is_err();
             let result = ran.inspect_err(|refusal| context.out.error(refusal.text())).flatten();
             if state.warm.is_on() {
                 state.warm.transactions.add(self.id, keys.take_waits());
@@ -253,7 +253,7 @@ impl Runner {
         } else if !self.replies.add_for(row.command, &mut bytes, fits_there) && !is_committed {
             return Err(Answer::RepliesTooLarge);
         }
-        let lacks_memory = lacks_undo || self.replies.has_dropped;
+        let lacks_memory = was_refused || self.replies.has_dropped;
         if self.is_combined && lacks_memory {
             return Err(Answer::NoMemory);
         }
