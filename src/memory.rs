@@ -3,6 +3,19 @@
 //! The binary installs [`Counting`] around mimalloc, so that `used_memory` and `maxmemory` refer to the
 //! memory really taken, including rounding to size classes. Each thread counts separately and adds to the
 //! common sum in steps, so the count costs no contention and is exact to [`STEP`] bytes per thread, plus the [slack](set_slack) of a worker.
+//!
+//! | memory that `maxmemory` would miss | is bounded in |
+//! |---|---|
+//! | input | `memory/upload.rs`, `connection/turn.rs` |
+//! | a large request's copies | `engine/admit/process.rs` |
+//! | what a command makes of large values | `engine/keys/grants.rs` |
+//! | distributed transactions | `transaction/attempt/memory.rs`, `transaction/participant/copy.rs`, `transaction/participant/vote.rs` |
+//! | tables that double | `memory/doubling.rs` |
+//! | replies to many blocked readers | `engine/run/blocking.rs` |
+//! | answers of other nodes | `routing/size.rs` |
+//! | unread replies and queued commands | `state/clients/limits.rs` |
+//! | feeds of external replicas | `export/limits.rs` |
+//! | what a primary sends | `replication/follower.rs` |
 
 mod account;
 mod aside;
@@ -21,7 +34,7 @@ pub(crate) use self::mimalloc::Heap;
 pub use self::mimalloc::Mimalloc;
 pub(crate) use account::{
     Account, SMALL_REPLY_BYTES, bytes_in_accounts, guess_replies, is_backed_up, is_beyond_budget,
-    is_overdrawn, is_taken_by_others,
+    is_overdrawn, is_taken_by_others, was_taken_by_others,
 };
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};

@@ -6,6 +6,8 @@
 //! over for a failed primary first asks the hint holders, until those that are left could not have been a majority
 //! ([`may_lack`]).
 //!
+//! A dead hint holder could make a new primary wait, so the leader replaces it before it plans new replicas.
+//!
 //! Invariants: at any time, the primary and its successor know sets of hint holders that differ by one member at most; and
 //! the process that the metadata name for a hint holder has everything that was ever sent to that hint holder and may still be
 //! needed. So the leader takes the next [`step`] only while no client's answer rests on hint holders, once all members

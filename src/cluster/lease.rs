@@ -12,6 +12,9 @@
 //! has granted shorter ones for as long as the old bound.
 //!
 //! Times are in ns of the leader's own monotonic clock; clocks of different nodes are never compared.
+//!
+//! A proof waits for no disk. Proofs and requests for leases are repeated without waiting for earlier answers, so a slow
+//! network shortens a lease by only two round trips.
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};

@@ -6,6 +6,9 @@
 //! (`transaction/attempt/refile.rs`). So a crash in between, or a restart from an older file, needs no other repair.
 //!
 //! This module is pure. Invariant: a new table is accepted only if it was made from the present one.
+//!
+//! That repair may need all partitions. So while any partition has no primary, misfiled ones count as unserved too, and their
+//! requests time out instead of waiting for ever.
 
 use super::key::{Entry, Key};
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};

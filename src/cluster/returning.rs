@@ -7,6 +7,8 @@
 //! (`replication/reconciler/restoring.rs`).
 //!
 //! How long a member with a disk is waited for is stored under `Key::Disk`.
+//!
+//! A refused connection may come from a firewall, so only another process at a node's address proves that it has ended.
 
 use super::key::{Entry, Key};
 use super::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};

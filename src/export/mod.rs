@@ -4,6 +4,9 @@
 //! primaries have written for their replicas, reads their [changes](changes), turns them into [commands](script) that the
 //! follower understands, and [merges](merge) the partitions into one [stream](stream). `connection/follower.rs` sends that.
 //!
+//! INFO and WAIT first let the feed collect all acknowledged writes, so that equal offsets mean that nothing is missing. A feed
+//! also ends if transactions wait for each other in a cycle.
+//!
 //! Invariant: no client waits for any of this. A feed that falls behind or finds a gap ends, and its follower needs a full
 //! sync.
 

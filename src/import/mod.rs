@@ -5,6 +5,13 @@
 //! the log treat its writes like any others. This file decides which node imports, and carries out REPLICAOF. The work
 //! is a [`session`], on a thread of its own, so that nothing keeps it from reading what the source sends.
 //!
+//! - A new importer starts with a full sync, as no offset is stored with the data.
+//! - Only the source may expire keys, so the importer's commands see expired ones.
+//! - The shards of a Redis Cluster have no common order, so the changed keys of a moved slot are read again (`writer.rs`).
+//! - A full sync may break off, so the importer records whether the data is complete (`recorder.rs`).
+//! - The source may restart empty, so a new process is checked before its keys replace Shoal's (`lineage.rs`).
+//! - If the source refuses PSYNC, its keyspace events tell which keys to copy (`scan.rs`).
+//!
 //! Invariant: a session begins with a full sync, and under a new claim, which makes all nodes refuse the writes of
 //! earlier ones. So no command is applied twice, whatever was in flight when a session ended.
 

@@ -1,4 +1,7 @@
 //! How a node joins a cluster, and how it returns to it in a new process.
+//!
+//! The node tells any member its address. Whoever passes this on to the leader first checks that it can connect there. Until
+//! then, members reach the new process over the links that it has opened itself.
 
 use super::{Failure, Membership, decode, directory, encode, kind};
 use crate::cluster::consensus::{self, Consensus, FILE_NAME, Owner, ProposeError, StoreError};

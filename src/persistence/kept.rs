@@ -3,6 +3,8 @@
 //! A new snapshot holds only what the node has now. If the old one has the last saved copy of another partition, it stays
 //! as `dbfilename.kept-N`, until a node that holds the partition has saved it (`cluster/saved.rs`).
 //!
+//! Keeping the whole file costs only a hard link; carrying its partitions into the new one would mean reading it.
+//!
 //! Invariant: files are added and removed only with the turn to take a snapshot, or before the node serves.
 
 use super::{aside, file, origin, start};

@@ -3,6 +3,10 @@
 //! The requests of each of the peer's connections run in order of arrival: if one finds a partition locked, it waits, and so do
 //! later requests of that connection. A node that does not serve the requested keys refuses and does nothing: the sender has a
 //! newer map by then, or soon will.
+//!
+//! The replica could send the answer to a write straight to the client's node, and save a hop. But the primary still needs its
+//! acknowledgement, so that saves only 2 to 14 % of the CPU time of SET on three nodes, and 2 % on twelve. Every answer would
+//! also need a fallback for when the replica is silent.
 
 mod backlog;
 pub(crate) mod bundled;

@@ -1,4 +1,6 @@
 //! The results of FT.AGGREGATE that clients have yet to read. They stay at the node that has computed them, and end with it.
+//!
+//! A cursor that held only the last rank would survive that node, but would search everything again for each page.
 
 use crate::memory::{self, For};
 use crate::process::uptime_ns;

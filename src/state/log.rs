@@ -4,6 +4,12 @@
 //! that is queued and writes it (`persistence/log/writer.rs`). It syncs as soon as a reply waits for that, so one sync
 //! serves all requests that ran during the previous one. Files are unknown here.
 //!
+//! Even with `everysec`, votes and the ends of catch-ups wait for a sync, as other nodes' logs rely on them. The votes of a
+//! combined pipeline do not, if each of its requests has one partition. A commit follows from the votes, so it needs no sync,
+//! but it is forgotten only once all disks have it (`transaction/forgetting.rs`). Recovering all logs to a common point, as
+//! Silo does, would save the sync of the votes. But each partition restarts from its own newest copy, and that point would have
+//! to hold across failovers and moves.
+//!
 //! Invariants: a *position* counts the bytes ever gathered from the lanes. `synced <= written`, and both lie between two
 //! records. A record is on disk as a whole or not at all, so everything that one request changes is one record.
 

@@ -2,6 +2,9 @@
 //!
 //! Each definition is a shared setting of its own. Its value is the request that makes it, which is also what snapshots and the
 //! log hold. A member of a cluster has only those that the members have agreed on.
+//!
+//! There may be many, such as one for each tenant. So they lie in persistent maps, which let a reader process only what has
+//! changed (`ordered/persistent.rs`).
 
 mod undo;
 

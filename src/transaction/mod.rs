@@ -13,6 +13,10 @@
 //!   partition, which alone decides (`delegate.rs`).
 //!
 //! The links to other nodes lie in a higher layer, and are behind [`Network`].
+//!
+//! Messages are per node, but claims, undo logs, votes and decisions are per partition. Partitions fail over and move one by
+//! one, and a replica may refuse the entry of one, so no partition's vote can stand for another's. A record per node would also
+//! be shared by all workers.
 
 mod attempt;
 pub mod coordinator;

@@ -4,6 +4,8 @@
 //! threads that have ended leave behind, such as loaded snapshots. The main thread also measures the *waste*, the resident
 //! memory that is not in use. While there is much, a thread surveys its heap; if that has many holes, it passes over all
 //! keys and moves what lies in its sparse pages. The copies fill the holes of other pages, so a pass needs no memory.
+//!
+//! A pass also shrinks tables, unless a snapshot or a full sync is walking them.
 
 use crate::config::id;
 use crate::memory::{self, Heap, Occupancy};

@@ -9,6 +9,10 @@
 //!
 //! Lifetimes are given after each command, also in a transaction or script, so that no way of ending one can leave them out.
 //! The run itself does not see them (`cached/runs.rs`).
+//!
+//! A TTL that comes from the cache's default is marked, so that `EXPIRE ... NX` may replace it. Replay ignores that mark, so
+//! that old logs give the same result as when they were written. The primary therefore replicates `EXPIRE ... NX` without its
+//! condition.
 
 mod runs;
 

@@ -2,6 +2,8 @@
 //!
 //! Only such a script may be overtaken in a pipeline (`waves.rs`). A function never counts as confined, as it may be replaced while
 //! its call is on its way.
+//!
+//! A node also remembers which scripts have strayed, but only to save an attempt.
 
 use super::distributed::runs_script;
 use super::forwarded::{Form, Forwarded};

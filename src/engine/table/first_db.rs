@@ -1,6 +1,8 @@
 //! On the port of a named cache, database 0 is that cache. Clients that are set up with no database select 0 by themselves.
 //!
 //! A request gets the cache's own number before any other stage sees it, so rights, routing and replicas know only that.
+//!
+//! Other nodes do not know the port, so a forwarded script that names database 0 strays, and runs again at its client's node.
 
 use super::Row;
 use super::command::{Command, Databases};

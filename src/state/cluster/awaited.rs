@@ -5,6 +5,8 @@
 //! worker has a *lane* of that range to itself, and a [`Window`] that says which of its numbers are done. A node tells all
 //! members its windows (`broadcast/awaited.rs`).
 //!
+//! These reports do not go along with later requests, because replicas and idle partitions need them too.
+//!
 //! Invariant: a number that is done stays done, also in what another node knows, until that forgets a silent gateway.
 
 use super::gateways::FORGET_NS;

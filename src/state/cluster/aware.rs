@@ -6,6 +6,8 @@
 //! was opened just after an asking or a restart, and no plain client may have opened it. Each asking accounts for one such connection at each node.
 //!
 //! Times are the cluster's Unix time. Reports may be lost or repeated.
+//!
+//! A second port for cluster-aware clients would need no guess, but firewalls and containers would not pass it through.
 
 #[cfg(test)]
 mod tests;

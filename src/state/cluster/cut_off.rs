@@ -1,5 +1,8 @@
 //! When a node counts as *cut off*: it has no lease, and is not about to get one. It then lets its clients go
 //! (`connection/cut_off.rs`), so that they find another node under the same name.
+//!
+//! It also drops the requests of clients that may have given up. Such a client may have written newer values through another
+//! node, and its late request would overwrite them.
 
 use crate::config::features::Features;
 use crate::state::State;

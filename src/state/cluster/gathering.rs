@@ -5,6 +5,8 @@
 //! hold up all clients of a host, so one that may be slow runs *apart* from the hosts (`gathering/habits.rs`).
 //!
 //! The hosts are the last workers, as the first has the node's chores, and the first clients.
+//!
+//! One outbox per peer would save the messages too, but would add a hand-over between threads to each request.
 
 mod demand;
 mod habits;

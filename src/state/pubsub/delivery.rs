@@ -2,6 +2,11 @@
 //!
 //! Silence means that nothing was missed. Applications catch up when they reconnect, so a subscriber that may lack a message is
 //! closed, as Redis closes one that reads too slowly. A caching client is told to drop what it may not have heard of.
+//!
+//! A sender drops messages for a member that is down and silent, and may die before it can say so. A node therefore closes its
+//! subscribers when it learns that it was marked down. After a lapse of its lease, their output waits until it has heard from
+//! all members, so that no message follows a gap. This check does not cover a loading node, which has no lease. All nodes close
+//! their subscribers when the last copy of a partition is lost, as nobody is left to send its notices.
 
 use super::notice::{Cause, Item, Message, Notice, Publisher, ReleasedRequest};
 use super::order::{Deliver, Sequencer};

@@ -6,6 +6,9 @@
 //!
 //! Two pipelines may have changed two keys in opposite orders. Then no order fits both rules, and that of the keys wins: a
 //! subscriber must hear a key's last change last.
+//!
+//! The number under which a notice is held tells the client's process, so nothing waits for a release from one that has been
+//! replaced.
 
 use super::notice::{Cause, Message, Notice, Publisher, ReleasedRequest, bytes_of};
 use crate::cluster::metadata::NodeId;

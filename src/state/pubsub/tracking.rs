@@ -14,6 +14,8 @@
 //! moves is forgotten by both. The reply to the change waits until the reader's node has heard of it.
 //!
 //! As in Redis, keys are tracked by name in all databases. But a connection hears nothing of a key that its user has no right to.
+//!
+//! A write finds its caching clients by its key or by a search among their prefixes, so it visits no others.
 
 mod prefixes;
 mod readers;

@@ -13,6 +13,9 @@
 //! (`upgrade.rs`). They are kept for some seconds, and a retry states the age of its request.
 //!
 //! Requests that may block have odd numbers, and all others even ones.
+//!
+//! A new replica may lack older records, so it notes the version of the map from which it has them all. A retry names the
+//! version under which it was first sent. Together, these tell whether a missing record proves that the request did not run.
 
 use super::effect::{self, first_completion};
 use super::quotes::Quoted;

@@ -8,6 +8,16 @@
 //! The protocol is one periodic exchange. The replica sends a [`Renewal`], which also reports its reads for eviction
 //! (`replication/read_leases.rs`). The primary answers with a [`Grant`], which extends the leases and says which
 //! entries are committed (`transaction/participant/read_leases.rs`).
+//!
+//! Under a pledge, a write takes effect when its replicas have it, not when the primary runs it. These therefore wait for the
+//! replicas, too:
+//!
+//! | what | or else |
+//! |---|---|
+//! | a push or deletion that follows a write in a pipeline | a consumer could get a job or a lock, and not find its data |
+//! | an atomic read of several partitions | two readers could see two writes in opposite orders |
+//! | WATCH | a later read could be older than the watched version |
+//! | the raising of a horizon | a reader could miss a transaction that precedes one which it has seen |
 
 mod lease;
 mod pledges;

@@ -5,6 +5,8 @@
 //! Two things are staged: the large arguments of a request, before it runs ([`Argument`]), and the large values of a full
 //! sync (`catch_up/transfer.rs`).
 //!
+//! Only forwarded requests are staged, so a primary forwards such a request of its own client to itself.
+//!
 //! Invariant: only the replicas that have a staged value can apply an entry which refers to it. Such an entry begins
 //! with a mark. It is never kept for other replicas, and hint holders stand in for a replica only after that replica
 //! has acknowledged it.

@@ -6,6 +6,11 @@
 //!
 //! If Shoal cannot tell which side has the newer value, the key is *withheld*: it is neither fetched nor sent.
 //!
+//! - A key has at most one write-back in flight. The primary sends it only while it has its lease, and once replicas and the log have the write.
+//! - For a large value, only the commands that changed it are sent. The whole value is sent after a failure, or if the server cannot repeat a command.
+//! - A request that has timed out cannot be recalled, so its key is copied a second time after the server has recovered.
+//! - A pending write notes its key's expiry, so a key that Shoal has lost is not taken for deleted.
+//!
 //! Invariant: if a server may have an outdated value of a key, the key has a pending write or is withheld, and no fetch asks
 //! that server. The older value is fetched again only if Shoal has lost the newer one.
 

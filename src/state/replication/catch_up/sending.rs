@@ -4,6 +4,8 @@
 //! keys in a full sync. Each further round sends those that have changed during the one before. A round that fits into one part is
 //! the last, as nothing can change meanwhile. Parts double in size with each round, so one will fit however fast keys change.
 //!
+//! No part holds uncommitted changes. The last has the votes and decisions of transactions, and the records for retries.
+//!
 //! Invariant: a key differs from the replica's only if it is in `queue`, `changed` or `large`, or the scan has yet to reach it.
 
 use super::Cause;
