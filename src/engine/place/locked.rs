@@ -351,3 +351,28 @@ fn with_ledgers<'a>(
         Some((*lock, partition, partition.ledger()?))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::engine::table;
+    use crate::store::entry::{Extras, Payload};
+
+    /// All keys were looked up in the database that was selected last.
+    #[test]
+    fn queued_commands_find_expired_keys_in_their_own_database() {
+        let state = State::new(Config::default(), 1, Default::default());
+        let number = state.keyspace.partition_of(0, b"k");
+        let mut partition = state.keyspace.enter(number);
+        let expired = Extras { expires_at: Some(2), ..Extras::default() };
+        partition.dbs[0].insert(Entry::new(b"k", Payload::string(b"v"), expired), 1);
+        let held = Held::from_buf([(number, partition)]);
+        let queued = |line: &str| {
+            let args = OwnedArgs::from_iter(line.split(' ').map(str::as_bytes));
+            (table::find(args.as_args()).expect("a command"), args)
+        };
+        assert!(queue_names_expired(&state, 0, &["GET k", "SELECT 1"].map(queued), &held));
+        assert!(!queue_names_expired(&state, 0, &["SELECT 1", "GET k", "SELECT 0"].map(queued), &held));
+    }
+}
