@@ -15,6 +15,7 @@
 //! | answers of other nodes | `routing/size.rs` |
 //! | unread replies and queued commands | `state/clients/limits.rs` |
 //! | feeds of external replicas | `export/limits.rs` |
+//! | messages that are yet to be encoded for other nodes | `engine/settle/messages.rs`, `state/pubsub/outbox.rs` |
 //! | what a primary sends | `replication/follower.rs` |
 
 mod account;
@@ -42,7 +43,7 @@ pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
 pub(crate) use line::Verdict;
-pub(crate) use pledge::Pledge;
+pub(crate) use pledge::{Earmark, Pledge};
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };

@@ -16,6 +16,7 @@
 //! its sources were disjoint. The slow log, ACL LOG and `stats detail` stop growing at the reserve.
 
 use super::limit::allowed;
+use super::pledge::pledged;
 use super::{For, room, used};
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
@@ -78,7 +79,8 @@ pub(super) fn waste() -> usize {
 pub(super) fn measure_waste() {
     let Some(footprint) = super::is_dedicated().then(crate::process::footprint).flatten() else { return };
     let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
-    WASTE.store(footprint.resident.max(unmappable).saturating_sub(used()), Relaxed);
+    let allocated = used().saturating_sub(pledged());
+    WASTE.store(footprint.resident.max(unmappable).saturating_sub(allocated), Relaxed);
     MEASURED_AT.store(used(), Relaxed);
 }
 

@@ -13,9 +13,10 @@ use crate::engine::keys::messages::add_fingerprints;
 use crate::engine::place::forwarded::{Form, Forwarded};
 use crate::engine::record::report;
 use crate::engine::table;
+use crate::memory::Earmark;
 use crate::state::State;
 use crate::state::clients::client_flag;
-use crate::state::pubsub::notice::{Message, ReleasedRequest};
+use crate::state::pubsub::notice::{Message, ReleasedRequest, bytes_of};
 use crate::state::pubsub::outbox::{Arrivals, Targets};
 
 /// Where a request stands in its batch. Positions sort in the order of the requests.
@@ -42,6 +43,8 @@ pub(crate) struct Messages {
     /// published.
     steps: Vec<(Position, ReleasedRequest)>,
     targets: Targets,
+    /// The memory for encoding large steps. Many connections may have some while they wait for other nodes.
+    earmarks: Vec<Earmark>,
 }
 
 /// How subscriptions have changed.
@@ -64,6 +67,8 @@ impl Messages {
                 state.find_targets(message, &mut self.targets);
             }
         }
+        // The outboxes keep that memory from here on.
+        self.earmarks.clear();
         self.steps.sort_by_key(|(position, _)| *position);
         state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
     }
@@ -83,6 +88,7 @@ impl Messages {
 
     fn add(&mut self, position: Position, step: ReleasedRequest, targets: &Targets) {
         self.targets.extend(targets);
+        self.earmarks.extend(Earmark::of(bytes_of(&step.messages)));
         self.steps.push((position, step));
     }
 }

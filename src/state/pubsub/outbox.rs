@@ -6,7 +6,7 @@
 use super::notice::{Item, Parcel};
 use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
-use crate::memory;
+use crate::memory::{self, Earmark};
 use crate::state::cluster::awaited::belongs_to;
 use crate::state::replication::Waits;
 use atomic_waker::AtomicWaker;
@@ -46,12 +46,20 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Queue {
-    /// The items after `done`, each with the replicas that must have its write first.
-    items: VecDeque<(Arc<Parcel>, Option<Box<Waits>>)>,
+    /// The items after `done`.
+    items: VecDeque<Queued>,
     /// How many of them were sent on the present link.
     sent: usize,
     bytes: usize,
     waiters: Vec<(u64, Waker)>,
+}
+
+struct Queued {
+    parcel: Arc<Parcel>,
+    /// The replicas that must have its write first.
+    waits: Option<Box<Waits>>,
+    /// The memory for its encoding, until it is sent.
+    earmark: Option<Earmark>,
 }
 
 /// Items that are due, with their numbers.
@@ -118,7 +126,7 @@ impl Outbox {
 
     fn give_up(&self, queue: &mut Queue) {
         self.is_open.store(false, Ordering::Release);
-        if queue.items.iter().any(|(parcel, _)| parcel.item.is_news()) {
+        if queue.items.iter().any(|queued| queued.parcel.item.is_news()) {
             self.has_missed.store(true, Ordering::Release);
         }
         self.remove(queue, queue.items.len());
@@ -166,11 +174,16 @@ impl Outbox {
             "the node must first hear of the dropped news"
         );
         queue.bytes += parcel.bytes;
-        queue.items.push_back((parcel, waits));
+        queue.items.push_back(Queued { earmark: self.earmark_for(&parcel), parcel, waits });
         if queue.sent + 1 == queue.items.len() {
             self.sender.wake();
         }
         self.done() + queue.items.len() as u64
+    }
+
+    fn earmark_for(&self, parcel: &Parcel) -> Option<Earmark> {
+        // This node's own items are not encoded.
+        if self.node == 0 { None } else { Earmark::of(parcel.bytes) }
     }
 
     pub(super) fn done(&self) -> u64 {
@@ -190,12 +203,16 @@ impl Outbox {
 
     /// The size of the first item that is not acknowledged, in bytes.
     pub(super) fn first_bytes(&self) -> usize {
-        self.queue.lock().items.front().map_or(0, |(parcel, _)| parcel.bytes)
+        self.queue.lock().items.front().map_or(0, |queued| queued.parcel.bytes)
     }
 
     /// Has all items sent again, on a new link.
     pub(crate) fn rewind(&self) {
-        self.queue.lock().sent = 0;
+        let queue = &mut *self.queue.lock();
+        for queued in queue.items.range_mut(..queue.sent) {
+            queued.earmark = self.earmark_for(&queued.parcel);
+        }
+        queue.sent = 0;
     }
 
     /// Ready with the next items to send.
@@ -204,7 +221,7 @@ impl Outbox {
         let queue = &mut *self.queue.lock();
         let (before, mut items, mut bytes) = (queue.sent, Vec::new(), 0);
         while bytes < BATCH_BYTES
-            && let Some((parcel, waits)) = queue.items.get_mut(queue.sent)
+            && let Some(Queued { parcel, waits, earmark }) = queue.items.get_mut(queue.sent)
         {
             // Whether such a write survives is for the next primary to say, who then sends its notice.
             let is_recorded = matches!(&parcel.item, Item::Notice(notice) if notice.entry.is_some());
@@ -217,6 +234,7 @@ impl Outbox {
                 None => true,
             };
             queue.sent += 1;
+            *earmark = None;
             if is_safe || !is_recorded {
                 bytes += parcel.bytes;
                 items.push((self.done() + queue.sent as u64, Arc::clone(parcel)));
@@ -236,7 +254,7 @@ impl Outbox {
     }
 
     fn remove(&self, queue: &mut Queue, count: usize) {
-        queue.bytes -= queue.items.drain(..count).map(|(parcel, _)| parcel.bytes).sum::<usize>();
+        queue.bytes -= queue.items.drain(..count).map(|queued| queued.parcel.bytes).sum::<usize>();
         queue.sent = queue.sent.saturating_sub(count);
         if queue.items.is_empty() {
             queue.items.shrink_to(MAX_KEPT_ITEMS);

@@ -419,6 +419,37 @@ mod long {
         }
     }
 
+    /// The messages of many scripts filled the memory while they waited for a member, and none was left to encode them.
+    #[test]
+    fn messages_that_pile_up_leave_room_to_send_them() {
+        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &["--cluster-lease-time", "5000"]);
+        cluster.nodes.push(capped_gateway(&cluster));
+        let (members, gateway) = (&cluster.nodes[..3], &cluster.nodes[3]);
+        let script = "for i = 1, 300 do redis.call('PUBLISH', 'news', ARGV[1]) end";
+        let request = encode(&["EVAL", script, "0", &"x".repeat(70_000)]);
+        let mut watcher = gateway.connect();
+        let before_mb = used_mb(gateway);
+
+        members.iter().for_each(|member| signal(member, "STOP"));
+        let mut publisher = gateway.connect();
+        publisher.send_raw(&request).unwrap();
+        eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
+            figure(&mut watcher, "used_memory") >> 20 >= before_mb + 40
+        });
+        let crowd = ask_and_stall(gateway.resp_addr(), &request, LINGERING);
+        members.iter().for_each(|member| signal(member, "CONT"));
+
+        let upload = encode(&["ECHO", &"x".repeat(30 << 20)]);
+        drop(ask_at_once(gateway.resp_addr(), &upload, 2));
+        assert!(!publisher.recv_within(PATIENCE).unwrap().expect("a reply").is_error());
+        drop(crowd);
+        eventually_within(PATIENCE, "the gateway gives its memory back", || {
+            assert_sound(gateway);
+            used_mb(gateway) <= before_mb + KEPT_MB
+        });
+        cluster.nodes.iter().for_each(assert_sound);
+    }
+
     #[test]
     fn drawn_requests_end_no_node() {
         let (first, began) = (variable("FIRST").unwrap_or(0), Instant::now());
