@@ -46,20 +46,33 @@ impl Drop for Pledge {
 
 /// Keeps room for a large buffer that will be needed later, when it can neither be refused nor wait. Like that buffer, it does
 /// not count against `maxmemory`.
+#[derive(Default)]
 pub(crate) struct Earmark {
     // The order of the fields keeps the bytes set aside for as long as they are counted.
-    _pledge: Pledge,
-    _aside: Aside,
+    pledge: Pledge,
+    aside: Aside,
 }
 
 impl Earmark {
-    /// `None` for so few `bytes` that the reserve has them.
+    /// Keeps room for so many `bytes`, unless they are so few that the reserve has them.
     #[inline]
-    pub(crate) fn of(bytes: usize) -> Option<Earmark> {
-        (bytes > SMALL_BYTES && super::is_dedicated()).then(|| {
-            let aside = Aside::default();
-            aside.set(bytes);
-            Earmark { _pledge: Pledge::new(bytes), _aside: aside }
-        })
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let bytes = if bytes > SMALL_BYTES && super::is_dedicated() { bytes } else { 0 };
+        if bytes != self.aside.bytes() {
+            self.change(bytes);
+        }
+    }
+
+    /// [`Earmark::set`], if that is more than it has.
+    #[inline]
+    pub(crate) fn raise_to(&mut self, bytes: usize) {
+        self.set(bytes.max(self.aside.bytes()));
+    }
+
+    #[cold]
+    fn change(&mut self, bytes: usize) {
+        self.pledge = Pledge::default();
+        self.aside.set(bytes);
+        self.pledge = Pledge::new(bytes);
     }
 }

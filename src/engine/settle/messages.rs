@@ -43,8 +43,9 @@ pub(crate) struct Messages {
     /// published.
     steps: Vec<(Position, ReleasedRequest)>,
     targets: Targets,
-    /// The memory for encoding large steps. Many connections may have some while they wait for other nodes.
-    earmarks: Vec<Earmark>,
+    /// The size of the steps' messages, and the memory for encoding them. Many connections may wait for other nodes with some.
+    bytes: usize,
+    earmark: Earmark,
 }
 
 /// How subscriptions have changed.
@@ -68,7 +69,7 @@ impl Messages {
             }
         }
         // The outboxes keep that memory from here on.
-        self.earmarks.clear();
+        self.earmark.set(0);
         self.steps.sort_by_key(|(position, _)| *position);
         state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
     }
@@ -78,6 +79,8 @@ impl Messages {
         let mut first = Messages::default();
         first.steps.extend(self.steps.extract_if(.., |(position, _)| position.forwarded_before < count));
         first.targets.extend(&self.targets);
+        self.bytes = self.steps.iter().map(|(_, step)| bytes_of(&step.messages)).sum();
+        self.earmark.set(self.bytes);
         first
     }
 
@@ -88,7 +91,8 @@ impl Messages {
 
     fn add(&mut self, position: Position, step: ReleasedRequest, targets: &Targets) {
         self.targets.extend(targets);
-        self.earmarks.extend(Earmark::of(bytes_of(&step.messages)));
+        self.bytes += bytes_of(&step.messages);
+        self.earmark.set(self.bytes);
         self.steps.push((position, step));
     }
 }

@@ -46,20 +46,22 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Queue {
-    /// The items after `done`.
-    items: VecDeque<Queued>,
+    /// The items after `done`, each with the replicas that must have its write first.
+    items: VecDeque<(Arc<Parcel>, Option<Box<Waits>>)>,
     /// How many of them were sent on the present link.
     sent: usize,
     bytes: usize,
     waiters: Vec<(u64, Waker)>,
+    /// The memory for encoding the largest item, while any is unsent. Large items are encoded one at a time.
+    earmark: Earmark,
 }
 
-struct Queued {
-    parcel: Arc<Parcel>,
-    /// The replicas that must have its write first.
-    waits: Option<Box<Waits>>,
-    /// The memory for its encoding, until it is sent.
-    earmark: Option<Earmark>,
+impl Queue {
+    fn release_earmark_if_sent(&mut self) {
+        if self.sent == self.items.len() {
+            self.earmark.set(0);
+        }
+    }
 }
 
 /// Items that are due, with their numbers.
@@ -126,7 +128,7 @@ impl Outbox {
 
     fn give_up(&self, queue: &mut Queue) {
         self.is_open.store(false, Ordering::Release);
-        if queue.items.iter().any(|queued| queued.parcel.item.is_news()) {
+        if queue.items.iter().any(|(parcel, _)| parcel.item.is_news()) {
             self.has_missed.store(true, Ordering::Release);
         }
         self.remove(queue, queue.items.len());
@@ -174,16 +176,15 @@ impl Outbox {
             "the node must first hear of the dropped news"
         );
         queue.bytes += parcel.bytes;
-        queue.items.push_back(Queued { earmark: self.earmark_for(&parcel), parcel, waits });
+        // This node's own items are not encoded.
+        if self.node != 0 {
+            queue.earmark.raise_to(parcel.bytes);
+        }
+        queue.items.push_back((parcel, waits));
         if queue.sent + 1 == queue.items.len() {
             self.sender.wake();
         }
         self.done() + queue.items.len() as u64
-    }
-
-    fn earmark_for(&self, parcel: &Parcel) -> Option<Earmark> {
-        // This node's own items are not encoded.
-        if self.node == 0 { None } else { Earmark::of(parcel.bytes) }
     }
 
     pub(super) fn done(&self) -> u64 {
@@ -203,14 +204,14 @@ impl Outbox {
 
     /// The size of the first item that is not acknowledged, in bytes.
     pub(super) fn first_bytes(&self) -> usize {
-        self.queue.lock().items.front().map_or(0, |queued| queued.parcel.bytes)
+        self.queue.lock().items.front().map_or(0, |(parcel, _)| parcel.bytes)
     }
 
     /// Has all items sent again, on a new link.
     pub(crate) fn rewind(&self) {
         let queue = &mut *self.queue.lock();
-        for queued in queue.items.range_mut(..queue.sent) {
-            queued.earmark = self.earmark_for(&queued.parcel);
+        for (parcel, _) in queue.items.range(..queue.sent) {
+            queue.earmark.raise_to(parcel.bytes);
         }
         queue.sent = 0;
     }
@@ -221,7 +222,7 @@ impl Outbox {
         let queue = &mut *self.queue.lock();
         let (before, mut items, mut bytes) = (queue.sent, Vec::new(), 0);
         while bytes < BATCH_BYTES
-            && let Some(Queued { parcel, waits, earmark }) = queue.items.get_mut(queue.sent)
+            && let Some((parcel, waits)) = queue.items.get_mut(queue.sent)
         {
             // Whether such a write survives is for the next primary to say, who then sends its notice.
             let is_recorded = matches!(&parcel.item, Item::Notice(notice) if notice.entry.is_some());
@@ -234,12 +235,12 @@ impl Outbox {
                 None => true,
             };
             queue.sent += 1;
-            *earmark = None;
             if is_safe || !is_recorded {
                 bytes += parcel.bytes;
                 items.push((self.done() + queue.sent as u64, Arc::clone(parcel)));
             }
         }
+        queue.release_earmark_if_sent();
         if queue.sent == before {
             Poll::Pending
         } else {
@@ -254,8 +255,9 @@ impl Outbox {
     }
 
     fn remove(&self, queue: &mut Queue, count: usize) {
-        queue.bytes -= queue.items.drain(..count).map(|queued| queued.parcel.bytes).sum::<usize>();
+        queue.bytes -= queue.items.drain(..count).map(|(parcel, _)| parcel.bytes).sum::<usize>();
         queue.sent = queue.sent.saturating_sub(count);
+        queue.release_earmark_if_sent();
         if queue.items.is_empty() {
             queue.items.shrink_to(MAX_KEPT_ITEMS);
         }

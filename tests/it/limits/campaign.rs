@@ -425,28 +425,31 @@ mod long {
         let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &["--cluster-lease-time", "5000"]);
         cluster.nodes.push(capped_gateway(&cluster));
         let (members, gateway) = (&cluster.nodes[..3], &cluster.nodes[3]);
-        let script = "for i = 1, 300 do redis.call('PUBLISH', 'news', ARGV[1]) end";
-        let request = encode(&["EVAL", script, "0", &"x".repeat(70_000)]);
-        let mut watcher = gateway.connect();
+        let script = "for i = 1, ARGV[1] do redis.call('PUBLISH', 'news', string.rep('x', 70000)) end";
         let before_mb = used_mb(gateway);
+        // One long script, and a pipeline of short ones.
+        for (messages, scripts) in [("300", 1), ("3", 100)] {
+            let request = encode(&["EVAL", script, "0", messages]).repeat(scripts);
+            let (mut watcher, mut publisher) = (gateway.connect(), gateway.connect());
 
-        members.iter().for_each(|member| signal(member, "STOP"));
-        let mut publisher = gateway.connect();
-        publisher.send_raw(&request).unwrap();
-        eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
-            figure(&mut watcher, "used_memory") >> 20 >= before_mb + 40
-        });
-        let crowd = ask_and_stall(gateway.resp_addr(), &request, LINGERING);
-        members.iter().for_each(|member| signal(member, "CONT"));
+            members.iter().for_each(|member| signal(member, "STOP"));
+            publisher.send_raw(&request).unwrap();
+            eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
+                figure(&mut watcher, "used_memory") >> 20 >= before_mb + 40
+            });
+            members.iter().for_each(|member| signal(member, "CONT"));
+            for _ in 0..scripts {
+                assert!(!publisher.recv_within(PATIENCE).unwrap().expect("a reply").is_error());
+            }
 
-        let upload = encode(&["ECHO", &"x".repeat(30 << 20)]);
-        drop(ask_at_once(gateway.resp_addr(), &upload, 2));
-        assert!(!publisher.recv_within(PATIENCE).unwrap().expect("a reply").is_error());
-        drop(crowd);
-        eventually_within(PATIENCE, "the gateway gives its memory back", || {
-            assert_sound(gateway);
-            used_mb(gateway) <= before_mb + KEPT_MB
-        });
+            let crowd = ask_and_stall(gateway.resp_addr(), &request, LINGERING);
+            drop(ask_at_once(gateway.resp_addr(), &encode(&["ECHO", &"x".repeat(30 << 20)]), 2));
+            drop(crowd);
+            eventually_within(PATIENCE, "the gateway gives its memory back", || {
+                assert_sound(gateway);
+                used_mb(gateway) <= before_mb + KEPT_MB
+            });
+        }
         cluster.nodes.iter().for_each(assert_sound);
     }
 
