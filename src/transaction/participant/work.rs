@@ -74,8 +74,12 @@ impl Runner {
 
     /// Whether a command has lacked memory that other requests have.
     pub(in crate::transaction) fn is_crowded_out(&self) -> bool {
-        (self.has_lacked_memory || self.replies.has_dropped)
-            && memory::was_taken_by_others(self.replies.bytes())
+        let has_lacked_memory = self.has_lacked_memory || self.replies.has_dropped;
+        let own_bytes = self.replies.bytes();
+        // Large replies that do fit ask too, so that their crowd is remembered when the next one does not.
+        let is_crowded =
+            (has_lacked_memory || own_bytes > memory::SMALL_BYTES) && memory::was_taken_by_others(own_bytes);
+        has_lacked_memory && is_crowded
     }
 
     /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.
