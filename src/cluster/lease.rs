@@ -7,14 +7,14 @@
 //! does not know what its predecessor granted: it assumes that all members were granted a lease at the moment
 //! of its election.
 //!
+//! A proof waits for no disk. Proofs and requests for leases are repeated without waiting for earlier answers, so a slow
+//! network shortens a lease by only two round trips.
+//!
 //! The length of leases can change. The metadata hold a *bound* that no valid lease exceeds, whoever granted it, and
 //! leaders wait for that long. A leader has the bound raised before it grants longer leases, and lowered only when it
 //! has granted shorter ones for as long as the old bound.
 //!
 //! Times are in ns of the leader's own monotonic clock; clocks of different nodes are never compared.
-//!
-//! A proof waits for no disk. Proofs and requests for leases are repeated without waiting for earlier answers, so a slow
-//! network shortens a lease by only two round trips.
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};

@@ -5,10 +5,10 @@
 //! only while it is filed under its stamp, which it gets from the transaction that moves the keys
 //! (`transaction/attempt/refile.rs`). So a crash in between, or a restart from an older file, needs no other repair.
 //!
-//! This module is pure. Invariant: a new table is accepted only if it was made from the present one.
-//!
 //! That repair may need all partitions. So while any partition has no primary, misfiled ones count as unserved too, and their
 //! requests time out instead of waiting for ever.
+//!
+//! This module is pure. Invariant: a new table is accepted only if it was made from the present one.
 
 use super::key::{Entry, Key};
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};

@@ -8,6 +8,7 @@
 //!
 //! How long a member with a disk is waited for is stored under `Key::Disk`.
 //!
+//! A member is waited for even if its address refuses connections.
 //! A refused connection may come from a firewall, so only another process at a node's address proves that it has ended.
 
 use super::key::{Entry, Key};

@@ -3,7 +3,7 @@
 //! Only such a script may be overtaken in a pipeline (`waves.rs`). A function never counts as confined, as it may be replaced while
 //! its call is on its way.
 //!
-//! A node also remembers which scripts have strayed, but only to save an attempt.
+//! A node also remembers which scripts have used undeclared keys. That proves nothing of the others, and only saves an attempt.
 
 use super::distributed::runs_script;
 use super::forwarded::{Form, Forwarded};

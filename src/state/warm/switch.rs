@@ -3,7 +3,7 @@
 //! Proxy mode and REPLICAOF put the servers' keys in place of Shoal's. So writes are held back first, until the servers have
 //! everything; if they cannot get it, the change is refused.
 //!
-//! A local request that has begun to write finishes, and a distributed transaction finishes or is undone.
+//! While writes are held back, a local request that has begun to write finishes, and a distributed transaction finishes or is undone.
 
 use super::notes::{Notes, SyncState};
 use super::plan::{History, Phase};
