@@ -9,16 +9,28 @@ use crate::harness::disk::says;
 #[test]
 fn gateways_are_listed_apart_and_leave_nothing_behind() {
     let cluster = Cluster::start(3);
+    let version = || figure(&cluster.nodes[0], "shoal_cluster_version");
+    // Members change the map for reasons of their own, too. A change that gateways cause would show in every round.
+    let leaves_the_map_alone = |_| {
+        let before = version();
+        come_and_go(&cluster, "MSET a 1 b 2 c 3");
+        version() == before
+    };
+    assert!((0..5).any(leaves_the_map_alone), "the map has changed in every round\n{}", cluster.logs());
+
+    come_and_go(&cluster, "SAVE");
+    assert!(cluster.nodes.iter().all(|node| node.dir().join("dump.rdb").exists()));
+}
+
+/// Starts four gateways, sends each the `line`, and ends them by different signals.
+fn come_and_go(cluster: &Cluster, line: &str) {
     let node = &cluster.nodes[0];
-    let version = figure(node, "shoal_cluster_version");
-    let mut gateways = Vec::from_iter((0..4).map(|_| gateway(&cluster, &[])));
+    let mut gateways = Vec::from_iter((0..4).map(|_| gateway(cluster, &[])));
     for gateway in &gateways {
-        assert_eq!(says(&mut gateway.connect(), "MSET a 1 b 2 c 3"), "+OK");
         cluster.await_that("it is listed", || cluster.status().contains(&gateway.resp_addr().to_string()));
+        assert_eq!(says(&mut gateway.connect(), line), "+OK");
     }
     assert_eq!((figure(node, "shoal_cluster_nodes"), figure(node, "shoal_cluster_gateways")), (3, 4));
-    assert_eq!(says(&mut gateways[0].connect(), "SAVE"), "+OK");
-    assert!(cluster.nodes.iter().all(|node| node.dir().join("dump.rdb").exists()));
     for (gateway, name) in gateways.iter_mut().zip(["TERM", "KILL", "INT", "KILL"]) {
         signal(gateway, name);
         gateway.wait(crate::harness::cluster::SETTLES).expect("it ends");
@@ -27,11 +39,6 @@ fn gateways_are_listed_apart_and_leave_nothing_behind() {
         assert_eq!(Vec::from_iter(files), ["log"]);
     }
     cluster.await_that("they are gone", || !cluster.status().contains("gateway"));
-    if cluster.nodes.iter().all(|member| member.lapses() == 0) {
-        // The members record their snapshots.
-        let changes = figure(node, "shoal_cluster_version") - version;
-        assert!(changes <= 3, "{changes} changes of the map\n{}", cluster.logs());
-    }
 }
 
 /// Each partition had a counter for every database that there might be, which took 32 MB.
