@@ -229,7 +229,7 @@ endif
 
 # The packages for npm, pip and NuGet, the scripts of a release, and the workflows.
 lint-packages:
-	shellcheck -x packages/release packages/test-install packages/test-release packages/cross/install packages/*/build packages/*/test packages/*/lint packages/*/*.sh
+	shellcheck -x packages/release packages/test-install packages/test-release packages/cross/install packages/cross/glibc packages/*/build packages/*/test packages/*/lint packages/*/*.sh
 	packages/npm/lint
 	packages/python/lint
 	$(call with,dotnet,packages/dotnet/lint)

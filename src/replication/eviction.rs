@@ -1,5 +1,5 @@
 //! When this node's memory is used up, asks the primaries of its copies to evict their share: see
-//! `state/keyspace/evict.rs`.
+//! `state/keyspace/evict/remote.rs`.
 
 use crate::cluster::metadata::NodeId;
 use crate::process::until_due;

@@ -79,9 +79,14 @@ impl Messages {
         let mut first = Messages::default();
         first.steps.extend(self.steps.extract_if(.., |(position, _)| position.forwarded_before < count));
         first.targets.extend(&self.targets);
+        self.count_bytes();
+        first
+    }
+
+    /// Keeps memory for no more than the steps that are left.
+    fn count_bytes(&mut self) {
         self.bytes = self.steps.iter().map(|(_, step)| bytes_of(&step.messages)).sum();
         self.earmark.set(self.bytes);
-        first
     }
 
     /// Adds the `step` of a distributed transaction, whose messages are for these `targets`.
@@ -159,6 +164,7 @@ impl Client {
     pub(crate) fn discard_published(&mut self) {
         if let Some(messages) = &mut self.conditions.messages {
             messages.steps.retain(|(_, step)| !step.holds.is_empty());
+            messages.count_bytes();
         }
     }
 
@@ -291,6 +297,7 @@ pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
         });
         // Close the connection, as the replies to the discarded messages would claim that these were delivered.
         if messages.steps.len() < before {
+            messages.count_bytes();
             client.ending = Ending::Now;
         }
     }

@@ -1,13 +1,13 @@
 //! Eviction: which entries are removed when memory is full.
 //!
-//! `evict/scope.rs` says which databases have too much, and `evict/sample.rs` finds their least useful entries. For the
-//! adaptive policies, `evict/model.rs` learns which those are.
+//! This file decides how much to free. `evict/scope.rs` says which databases have too much, `evict/sample.rs` finds their
+//! least useful entries, and `evict/removal.rs` removes them. For the adaptive policies, `evict/model.rs` learns which those are.
 //!
 //! Whoever writes, evicts: each worker has an [`Evictor`] of its own. One call evicts for at most the time that
 //! `maxmemory-eviction-tenacity` allows. If writes outrun that, they wait (`evict/lag.rs`).
 //!
 //! In a cluster, replicas take memory, too, but a node evicts only entries that it serves. So it evicts its
-//! share of the excess, and asks the primaries of its replicas to evict theirs ([`shares`]): otherwise the
+//! share of the excess, and asks the primaries of its replicas to evict theirs (`evict/remote.rs`): otherwise the
 //! fuller of two nodes would end up with nothing but replicas.
 //!
 //! The caller must not hold a partition.
@@ -16,40 +16,33 @@ mod census;
 pub(crate) mod copies;
 mod lag;
 mod model;
+mod remote;
+mod removal;
 mod sample;
 mod scope;
+mod tolerance;
 
+pub(crate) use remote::{has_made_up_for_others, relieve, shares_in};
+pub use remote::{make_room_at, shares};
 pub(crate) use scope::{Scope, evicts_in, node_bytes};
 
-use super::access::adaptive::{self, Adaptive};
-use super::access::{AccessClock, Recorder};
-use super::partition::PartitionSet;
-use crate::cluster::metadata::NodeId;
+use super::access::adaptive::Adaptive;
 use crate::config::cache::{MAX_CACHES, POLICIES};
-use crate::config::{id, notify};
-use crate::state::caches::bit;
-use crate::state::memcache::watchers::Topic;
-use crate::state::pubsub::tracking::NOBODY;
+use crate::config::id;
+use crate::state::State;
 use crate::state::stats::WorkerStats;
-use crate::state::{State, unix_ms};
-use crate::store::db::is_stale;
-use crate::store::entry::Entry;
-use crate::store::table::Keyed;
 use crossbeam::utils::CachePadded;
 use lag::Lag;
 use model::Model;
 use parking_lot::Mutex;
-use sample::{Candidate, Pool, fill, score};
-use scope::{Policy, Ranking};
+use removal::{Freed, evict};
+use sample::Pool;
+use scope::Policy;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
-use std::time::{Duration, Instant};
+use tolerance::{OwnTolerance, Tolerance};
 
-/// The number of evictions attempted in one call, however long they take.
-const MIN_ROUNDS: usize = 16;
-/// How often to search again if a partition that may have evictable entries was in use.
-const PASSES: usize = 20;
 /// How long memory may exceed the limit because notifications about evicted keys take more memory than the
 /// keys did, in ms.
 const OVERHEAD_TIMEOUT_MS: i64 = 1000;
@@ -59,8 +52,6 @@ const REMOTE_TIMEOUT_MS: i64 = 500;
 const REMOTE_EXCESS_DIVISOR: usize = 4;
 /// A standby may exceed `maxmemory` by one part in this many.
 const STANDBY_DIVISOR: usize = 4;
-/// Other nodes are asked for all of an excess that is at most one part in this many of the limit.
-const SMALL_EXCESS_DIVISOR: usize = 32;
 /// How many copies of an evicted key exist while notifications are sent: the key itself, the message, and the
 /// buffer it is sent from.
 const NOTIFICATION_COPIES: usize = 3;
@@ -87,11 +78,7 @@ struct Progress {
     lag: CachePadded<Mutex<Lag>>,
     /// Present once an adaptive policy has evicted. Whoever holds it must not wait for a partition.
     model: CachePadded<Mutex<Option<Box<Model>>>>,
-    /// By how many bytes memory may exceed its limit for now, because other nodes have yet to evict their share, or
-    /// notifications of evicted keys have yet to be sent.
-    tolerated_bytes: AtomicUsize,
-    /// Until when this excess is tolerated, as Unix time in ms.
-    tolerated_until_ms: AtomicI64,
+    tolerance: Tolerance,
     /// When this node last evicted in the place of other nodes, as Unix time in ms.
     made_up_ms: AtomicI64,
     /// The [`settings_number`] under which the last eviction found nothing to evict; 0 if it found something.
@@ -114,10 +101,7 @@ struct Evictor {
     pool: Pool,
     /// Bytes not yet added to [`Progress::remote_bytes`]. They stay here while they are within the thread's slack.
     remote_bytes: usize,
-    /// Bytes that this thread tolerates on top of [`Progress::tolerated_bytes`], likewise within its slack.
-    tolerated_bytes: usize,
-    /// The [`Progress::tolerated_until_ms`] that this thread has last seen.
-    tolerated_until_ms: i64,
+    tolerance: OwnTolerance,
 }
 
 impl Progress {
@@ -249,15 +233,6 @@ fn settings_number(state: &State) -> i64 {
     state.caches.version() as i64 * POLICIES.len() as i64 + state.config.int(id::MAXMEMORY_POLICY) + 1
 }
 
-/// How long one call may evict; `None` means without limit.
-fn time_budget(state: &State) -> Option<Duration> {
-    match state.config.int(id::MAXMEMORY_EVICTION_TENACITY) {
-        100.. => None,
-        tenacity @ 11.. => Some(Duration::from_micros((500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64)),
-        tenacity => Some(Duration::from_micros(50 * tenacity as u64)),
-    }
-}
-
 /// Evicts entries until memory usage is below `maxmemory`, or would be without the notifications about
 /// evicted keys. Such a notification may take more memory than the entry did, and evicting more entries for
 /// it would end with an empty node. So this excess is tolerated for a while.
@@ -321,13 +296,7 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     let excess = || excess().saturating_sub(granted);
 
     // An earlier eviction may have left an excess that is still tolerated. Only the rest has to be freed.
-    let until_ms = progress.tolerated_until_ms.load(Relaxed);
-    let is_tolerating = now_ms < until_ms;
-    let scope_tolerated_bytes = progress.tolerated_bytes.load(Relaxed);
-    // This thread's own part ends with the period in which it was added.
-    if std::mem::replace(&mut evictor.tolerated_until_ms, until_ms) != until_ms {
-        evictor.tolerated_bytes = 0;
-    }
+    let tolerance = progress.tolerance.read(&mut evictor.tolerance, now_ms);
     let mut remote_share = progress.remote_share.load(Relaxed);
     let excess_before = excess();
     // If the other nodes evict more slowly than clients write, this one evicts all that is above this ceiling itself.
@@ -340,8 +309,7 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
     } else {
         usize::MAX
     };
-    let tolerated_bytes =
-        if is_tolerating { ceiling.min(scope_tolerated_bytes + evictor.tolerated_bytes) } else { 0 };
+    let tolerated_bytes = tolerance.bytes().min(ceiling);
     let wanted = excess_before.saturating_sub(tolerated_bytes);
     if wanted == 0 {
         progress.set_stuck_under(0);
@@ -410,327 +378,20 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         Room::None => 0,
         Room::Wanted => tolerated_bytes + remote_bytes,
         Room::Made if remote_share > 0 => excess_after.max(tolerated_bytes + remote_bytes),
-        Room::Made if is_tolerating => excess_after.min(tolerated_bytes + notified).max(tolerated_bytes),
+        Room::Made if tolerance.is_in_period() => {
+            excess_after.min(tolerated_bytes + notified).max(tolerated_bytes)
+        }
         // What other workers have written meanwhile is theirs to evict.
         Room::Made => excess_after.min(notified) * NOTIFICATION_COPIES,
     };
     if remote_share > 0 {
         new_tolerated_bytes = new_tolerated_bytes.min(excess_after.max(lag::band(scope.limit(state))));
     }
-    // A small increase stays with this thread, which saves a write to a counter that all workers read.
-    if is_tolerating
-        && (scope_tolerated_bytes..=scope_tolerated_bytes + state.usage.slack())
-            .contains(&new_tolerated_bytes)
-    {
-        evictor.tolerated_bytes = new_tolerated_bytes - scope_tolerated_bytes;
-    } else if new_tolerated_bytes > 0 {
-        evictor.tolerated_bytes = 0;
-        // Other threads may have raised the scope's figure since it was read.
-        let added_by_others =
-            |present: usize| if is_tolerating { present.saturating_sub(scope_tolerated_bytes) } else { 0 };
-        let _ = progress.tolerated_bytes.fetch_update(Relaxed, Relaxed, |present| {
-            Some(new_tolerated_bytes + added_by_others(present).min(remote_bytes))
-        });
-        if !is_tolerating {
-            let for_ms = if remote_share > 0 { REMOTE_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
-            progress.tolerated_until_ms.store(now_ms + for_ms, Relaxed);
-        }
-    }
+    let period_ms = if remote_share > 0 { REMOTE_TIMEOUT_MS } else { OVERHEAD_TIMEOUT_MS };
+    tolerance.set(new_tolerated_bytes, state.usage.slack(), remote_bytes, now_ms + period_ms);
     room
 }
 
 fn may_others_evict(state: &State, scope: Scope) -> bool {
     state.cluster.is_on() && scope.evicts(state) && !state.forbids_eviction()
-}
-
-/// Evicts about `bytes` bytes of entries that `node` has copies of, because that node is out of memory.
-/// Returns the bytes freed.
-pub fn make_room_at(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    node: NodeId,
-    bytes: usize,
-) -> (usize, Room) {
-    relieve(state, stats, now_ms, Scope::Shared, node, bytes)
-}
-
-/// [`make_room_at`] for any scope.
-pub(crate) fn relieve(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    scope: Scope,
-    node: NodeId,
-    bytes: usize,
-) -> (usize, Room) {
-    if state.scripts.is_busy() {
-        return (0, Room::Made);
-    }
-    let pool = &mut state.eviction.evictor(scope, stats).lock().pool;
-    // The pool may hold entries of which `node` has no copy.
-    pool.candidates.clear();
-    let (freed, room) = evict(state, stats, now_ms, pool, scope, Some(node), |freed| freed >= bytes as i64);
-    (freed.bytes.max(0) as usize, room)
-}
-
-/// What evictions have freed.
-#[derive(Default)]
-struct Freed {
-    bytes: i64,
-    /// The memory that the notifications of these evictions take. It is not subtracted from `bytes`.
-    notified: usize,
-}
-
-/// Evicts entries until `is_enough` accepts the number of freed bytes. With `copied_to`, evicts only entries of which
-/// that node has a replica.
-fn evict(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    pool: &mut Pool,
-    scope: Scope,
-    copied_to: Option<NodeId>,
-    is_enough: impl Fn(i64) -> bool,
-) -> (Freed, Room) {
-    if !scope.evicts(state) || state.forbids_eviction() {
-        return (Freed::default(), Room::None);
-    }
-    let mut rng = fastrand::Rng::new();
-    let began = Instant::now();
-    let time_budget = time_budget(state);
-    // How often nothing was found although some partition was in use.
-    let mut passes = 0;
-    let mut rounds = 0;
-    let mut freed = Freed::default();
-    // The partitions with nothing to evict. With many workers no pass finds all partitions unlocked, so these are
-    // remembered across passes.
-    let mut barren = PartitionSet::default();
-    while !is_enough(freed.bytes) {
-        rounds += 1;
-        if rounds > MIN_ROUNDS && time_budget.is_some_and(|budget| began.elapsed() >= budget) {
-            return (freed, Room::Wanted);
-        }
-        let has_seen_all = fill(state, pool, &mut rng, &mut barren, scope, copied_to, now_ms);
-        let Some(best) = pool.candidates.pop() else {
-            if !has_seen_all && passes < PASSES {
-                passes += 1;
-                continue;
-            }
-            // A partition in use, for example by a script, may have entries to evict: the next call finds
-            // out.
-            return (freed, if has_seen_all { Room::None } else { Room::Wanted });
-        };
-        if let Some(more) = evict_one(state, stats, now_ms, scope, &best) {
-            freed.bytes += more.bytes;
-            freed.notified += more.notified;
-            if best.policy.order == Ranking::Adaptive
-                && !best.is_remains
-                && let Some(sampler) = &mut pool.sampler
-            {
-                sampler.count_eviction(state, scope, now_ms);
-            }
-        }
-    }
-    (freed, Room::Made)
-}
-
-/// Evicts a candidate if it may still be evicted.
-fn evict_one(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    scope: Scope,
-    best: &Candidate,
-) -> Option<Freed> {
-    let mut partition = state.keyspace.try_enter(best.partition)?;
-    // The partition may have been handed over since: only its primary evicts.
-    if partition.is_misfiled() || !partition.is_led() || scope.policy(state, best.db) != Some(best.policy) {
-        return None;
-    }
-    let before = crate::memory::of_thread();
-    let clock = AccessClock::of_db(state, best.db);
-    let Policy { volatile, order } = best.policy;
-    // The entry may have been used since it was sampled.
-    let still_fits = |entry: &Entry| {
-        !entry.is_pinned()
-            && (!volatile || entry.expires_at().is_some())
-            && score(entry, order, clock, now_ms)
-                .map_or(entry.clock() == best.bits, |score| score >= best.score)
-    };
-    let (db, is_pinned) = partition.evictable(best.db);
-    if best.is_remains {
-        let gone = db
-            .remains_mut()
-            .and_then(|all| all.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry)))?;
-        if is_stale(&gone) && state.tracking.is_active() {
-            state.tracking.changed(&mut partition, best.db, gone.key(), NOBODY);
-        }
-        partition.drop_remains(best.db, gone.key());
-        partition.tell_copies(best.partition);
-        state.count_memory(&mut partition);
-        return Some(Freed { bytes: gone.weight() as i64, notified: 0 });
-    }
-    let entry = db.remove_if(best.hash, |entry| still_fits(entry) && !is_pinned(entry))?;
-    // If there is little memory for all partitions, the space their tables reserve for new entries may be
-    // most of it.
-    db.release_unused();
-    if order == Ranking::Adaptive {
-        db.add_ghost(best.hash, adaptive::count(entry.clock()));
-    }
-    let mut notifications = growth(|| {
-        state.key_changed(&mut partition, best.db, entry.key(), NOBODY);
-        partition.note_eviction(state, best.db, &entry);
-        state.notify(Some(&mut partition), notify::EVICTED, "evicted", best.db, entry.key());
-        partition.tell_copies(best.partition);
-    });
-    state.count_memory(&mut partition);
-    drop(partition);
-    stats.evicted.add(1);
-    if order == Ranking::Adaptive {
-        state.eviction.adaptive(scope).turn_over(entry.weight(), scope.limit(state), now_ms);
-    }
-    if state.caches.named() & bit(best.db) != 0 {
-        stats.cache(best.db).evictions.add(1);
-    }
-    notifications += growth(|| {
-        if state.memcache.watchers.want(Topic::Evictions) {
-            let idle_s = Recorder::of(state, best.db).idle_s(entry.clock(), now_ms) as u32;
-            state.memcache.watchers.evicted(&entry, idle_s, now_ms);
-        }
-    });
-    let in_thread = state.config.flag(id::LAZYFREE_LAZY_EVICTION);
-    let pending = state.lazyfree.pending_bytes();
-    // Quotas and embedded nodes count the weights of entries. Otherwise what counts is the allocator's figure.
-    let weight = (scope != Scope::Shared || state.usage.is_embedded()).then(|| entry.weight() as i64);
-    drop(state.lazyfree.dispose_entry(entry, in_thread));
-    let queued = state.lazyfree.pending_bytes().saturating_sub(pending) as i64;
-    let bytes = weight.unwrap_or_else(|| queued + before + notifications - crate::memory::of_thread());
-    Some(Freed { bytes, notified: notifications.max(0) as usize })
-}
-
-/// By how many bytes `work` increases this thread's memory usage.
-fn growth(work: impl FnOnce()) -> i64 {
-    let before = crate::memory::of_thread();
-    work();
-    crate::memory::of_thread() - before
-}
-
-/// The number of bytes that each other node must evict of the entries this node has copies of, accumulated
-/// since the last call.
-pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
-    shares_in(state, Scope::Shared)
-}
-
-/// [`shares`] for any scope.
-pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
-    let progress = state.eviction.of(scope);
-    if !scope.evicts(state) && (scope != Scope::Shared || state.caches.named() == 0) {
-        progress.remote_share.store(0, Relaxed);
-        progress.evictable.store(0, Relaxed);
-        if scope == Scope::Shared {
-            state.eviction.evictable.store(0, Relaxed);
-        }
-        return Vec::new();
-    }
-    let copies = census::take(state, scope).copies;
-    let remote_entries: usize = copies.values().sum();
-    let remote_bytes = take_remote_bytes(state, scope);
-    let share = |copied: usize| remote_bytes.saturating_mul(copied) / remote_entries.max(1);
-    copies.into_iter().map(|(node, copied)| (node, share(copied))).filter(|(_, bytes)| *bytes > 0).collect()
-}
-
-/// Whether this node has lately evicted more than its share, because other nodes evicted more slowly than clients wrote.
-pub(crate) fn has_made_up_for_others(state: &State) -> bool {
-    const LATELY_MS: u64 = 1000;
-    let now_ms = unix_ms();
-    Scope::all(state)
-        .any(|scope| now_ms.abs_diff(state.eviction.of(scope).made_up_ms.load(Relaxed)) < LATELY_MS)
-}
-
-/// How many bytes the other nodes are to evict in this round.
-///
-/// They may be over their limits too. They then evict on their own, and ask this node to evict as well, so the same
-/// excess could be freed once for each copy. To avoid that, they are never asked for more than the present excess, and
-/// for only a part of a large one in each round.
-fn take_remote_bytes(state: &State, scope: Scope) -> usize {
-    let Progress { remote_bytes, tolerated_until_ms, .. } = state.eviction.of(scope);
-    let all = remote_bytes.swap(0, Relaxed);
-    if all == 0 {
-        return 0;
-    }
-    // A cache also evicts to make room on a full node.
-    let node_excess = || {
-        Some(state.config.size(id::MAXMEMORY))
-            .filter(|max| *max != 0)
-            .map_or(0, |max| node_bytes(state).saturating_sub(max))
-    };
-    let excess = scope.excess(state).max(node_excess()).saturating_sub(copies::grant_excess(state, scope));
-    let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
-    let all = all.min(excess);
-    if all > part {
-        remote_bytes.fetch_add(all - part, Relaxed);
-        // Tolerate the rest until later rounds have asked for it, or this node would evict it from its own keys.
-        tolerated_until_ms.fetch_max(unix_ms() + REMOTE_TIMEOUT_MS / 2, Relaxed);
-    }
-    all.min(part)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Config;
-    use crate::state::keyspace::partition::partition_of;
-    use crate::state::replication::{Replication, Role};
-    use crate::state::transaction::{KeyLocks, Mode, TransactionId};
-    use crate::store::entry::{Extras, Payload};
-    use crate::store::hasher::hash;
-
-    /// What had been sampled before a partition was handed over was then removed from the copy alone.
-    #[test]
-    fn only_the_primary_evicts() {
-        let mut config = Config::default();
-        config.set("maxmemory-policy", "allkeys-lru").expect("correct");
-        let state = State::new(config, 1, Default::default());
-        for n in 0..20 {
-            let key = [b'a' + n];
-            let mut partition = state.keyspace.enter(partition_of(&key));
-            partition.dbs[0].put(hash(&key), &key, Payload::text(b"value"), Extras::default(), |_| 0, 0);
-        }
-        let (mut pool, stats) = (Pool::default(), state.stats.worker(0));
-        let evict =
-            |pool: &mut Pool| evict(&state, stats, 0, pool, Scope::Shared, None, |_| stats.evicted.get() > 0);
-        evict(&mut pool);
-        assert!(stats.evicted.get() == 1 && !pool.candidates.is_empty());
-        state.keyspace.each(|_, partition| {
-            partition.replication = Some(Box::new(Replication::new(Role::Replica, 2)));
-        });
-        stats.evicted.reset();
-        assert_eq!(evict(&mut pool).1, Room::None);
-        assert_eq!(stats.evicted.get(), 0);
-    }
-
-    #[test]
-    fn a_locked_key_is_not_evicted_but_its_neighbour_is() {
-        let mut config = Config::default();
-        config.set("maxmemory-policy", "allkeys-lru").expect("correct");
-        let state = State::new(config, 1, Default::default());
-        let enter = || state.keyspace.enter(partition_of(b"{t}"));
-        let keys = [&b"{t}a"[..], b"{t}b"];
-        for key in keys {
-            enter().dbs[0].put(hash(key), key, Payload::text(b"value"), Extras::default(), |_| 0, 0);
-        }
-        let survivors = || {
-            // Samples are random, so one round may miss a key.
-            for _ in 0..100 {
-                evict(&state, state.stats.worker(0), 0, &mut Pool::default(), Scope::Shared, None, |_| false);
-            }
-            keys.map(|key| enter().dbs[0].find(hash(key), key).is_some())
-        };
-        let id = TransactionId { node: 1, number: 1 };
-        enter().ledger_mut().lock(id, 1, KeyLocks::on(keys[0], Mode::Read), 0);
-        assert_eq!(survivors(), [true, false]);
-        assert!(enter().release(id));
-        assert_eq!(survivors(), [false; 2]);
-    }
 }

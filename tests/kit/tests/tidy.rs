@@ -112,7 +112,7 @@ const REACH: &[(&str, &[&str])] = &[
             "OUTER",
             "os/",
             "state/mod.rs",
-            "state/keyspace/evict.rs",
+            "state/keyspace/evict/removal.rs",
             "state/sync/queue.rs",
             "engine/run/blocking.rs",
             "transaction/participant/watch.rs",
