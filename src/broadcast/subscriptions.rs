@@ -110,6 +110,7 @@ async fn send(node: Arc<Neighbour>) {
         let seen = node.linked.get();
         let relinked = node.linked.wait_for(|now| now != seen);
         let Some(sender) = node.link() else {
+            node.outbox.note_lost_link();
             relinked.await;
             continue;
         };

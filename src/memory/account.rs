@@ -225,8 +225,8 @@ pub(crate) fn is_taken_by_others(own: usize) -> bool {
     bytes_aside().saturating_sub(own) > budget()
 }
 
-/// [`is_taken_by_others`], now or when that was last asked a moment ago. A crowd of transactions that has just freed its
-/// buffers still has undo logs and votes, which count as data.
+/// Whether [`is_taken_by_others`] holds now, or held at any call of this function in the last half second. A crowd of
+/// transactions that has just freed its buffers still has undo logs and votes, which count as data.
 pub(crate) fn was_taken_by_others(own: usize) -> bool {
     const MOMENT_NS: u64 = 500_000_000;
     static UNTIL_NS: AtomicU64 = AtomicU64::new(0);

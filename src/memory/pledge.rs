@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 static PLEDGED: AtomicUsize = AtomicUsize::new(0);
 
-/// The used bytes that the system does not know of yet.
+/// The bytes that count as used, but are not allocated yet.
 pub(super) fn pledged() -> usize {
     PLEDGED.load(Relaxed)
 }
@@ -18,13 +18,18 @@ pub(crate) struct Pledge(usize);
 
 impl Pledge {
     pub(crate) fn new(bytes: usize) -> Pledge {
+        let mut pledge = Pledge::default();
+        pledge.add(bytes);
+        pledge
+    }
+
+    fn add(&mut self, bytes: usize) {
         // Other processes count the weights of their values.
-        let bytes = if super::is_dedicated() { bytes } else { 0 };
-        if bytes > 0 {
+        if bytes > 0 && super::is_dedicated() {
+            self.0 += bytes;
             PLEDGED.fetch_add(bytes, Relaxed);
             super::count(bytes as i64);
         }
-        Pledge(bytes)
     }
 
     /// Stops counting `bytes`, which are about to be allocated.
@@ -48,7 +53,8 @@ impl Drop for Pledge {
 /// not count against `maxmemory`.
 #[derive(Default)]
 pub(crate) struct Earmark {
-    // The order of the fields keeps the bytes set aside for as long as they are counted.
+    bytes: usize,
+    // This must be dropped before `aside`, or its bytes would count against `maxmemory` for a moment.
     pledge: Pledge,
     aside: Aside,
 }
@@ -57,8 +63,8 @@ impl Earmark {
     /// Keeps room for so many `bytes`, unless they are so few that the reserve has them.
     #[inline]
     pub(crate) fn set(&mut self, bytes: usize) {
-        let bytes = if bytes > SMALL_BYTES && super::is_dedicated() { bytes } else { 0 };
-        if bytes != self.aside.bytes() {
+        let bytes = if bytes > SMALL_BYTES { bytes } else { 0 };
+        if bytes != self.bytes {
             self.change(bytes);
         }
     }
@@ -66,13 +72,22 @@ impl Earmark {
     /// [`Earmark::set`], if that is more than it has.
     #[inline]
     pub(crate) fn raise_to(&mut self, bytes: usize) {
-        self.set(bytes.max(self.aside.bytes()));
+        self.set(bytes.max(self.bytes));
     }
 
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Applies only the difference, so that other threads never see the rest as free.
     #[cold]
     fn change(&mut self, bytes: usize) {
-        self.pledge = Pledge::default();
-        self.aside.set(bytes);
-        self.pledge = Pledge::new(bytes);
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if super::is_dedicated() {
+            self.pledge.redeem(before.saturating_sub(bytes));
+            self.aside.set(bytes);
+            self.pledge.add(bytes.saturating_sub(before));
+        }
     }
 }

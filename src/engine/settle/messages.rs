@@ -43,8 +43,9 @@ pub(crate) struct Messages {
     /// published.
     steps: Vec<(Position, ReleasedRequest)>,
     targets: Targets,
-    /// The size of the steps' messages, and the memory for encoding them. Many connections may wait for other nodes with some.
+    /// The total size of the messages in `steps`.
     bytes: usize,
+    /// Room for encoding them, kept while the connection waits for other nodes.
     earmark: Earmark,
 }
 
@@ -76,17 +77,21 @@ impl Messages {
 
     /// Takes the steps of the first `count` forwarded requests, and of the requests before them.
     pub(crate) fn take_first(&mut self, count: usize) -> Messages {
-        let mut first = Messages::default();
-        first.steps.extend(self.steps.extract_if(.., |(position, _)| position.forwarded_before < count));
+        let steps = self.remove_steps(|position, _| position.forwarded_before < count);
+        let mut first = Messages { steps, ..Messages::default() };
         first.targets.extend(&self.targets);
-        self.count_bytes();
         first
     }
 
-    /// Keeps memory for no more than the steps that are left.
-    fn count_bytes(&mut self) {
-        self.bytes = self.steps.iter().map(|(_, step)| bytes_of(&step.messages)).sum();
+    /// Removes and returns the steps that are `chosen`, and keeps no more room for their messages.
+    fn remove_steps(
+        &mut self,
+        chosen: impl Fn(Position, &ReleasedRequest) -> bool,
+    ) -> Vec<(Position, ReleasedRequest)> {
+        let removed = Vec::from_iter(self.steps.extract_if(.., |(position, step)| chosen(*position, step)));
+        self.bytes -= removed.iter().map(|(_, step)| bytes_of(&step.messages)).sum::<usize>();
         self.earmark.set(self.bytes);
+        removed
     }
 
     /// Adds the `step` of a distributed transaction, whose messages are for these `targets`.
@@ -163,8 +168,7 @@ impl Client {
     /// Discards the unreleased messages that belong to no write.
     pub(crate) fn discard_published(&mut self) {
         if let Some(messages) = &mut self.conditions.messages {
-            messages.steps.retain(|(_, step)| !step.holds.is_empty());
-            messages.count_bytes();
+            messages.remove_steps(|_, step| step.holds.is_empty());
         }
     }
 
@@ -291,13 +295,11 @@ pub(crate) fn skipped(client: &mut Client, request: &Forwarded, index: usize) {
     if request.is_counted
         && let Some(messages) = &mut client.conditions.messages
     {
-        let before = messages.steps.len();
-        messages.steps.retain(|(position, step)| {
-            position.forwarded_before <= index || position.is_forwarded || !step.holds.is_empty()
+        let discarded = messages.remove_steps(|position, step| {
+            position.forwarded_before > index && !position.is_forwarded && step.holds.is_empty()
         });
         // Close the connection, as the replies to the discarded messages would claim that these were delivered.
-        if messages.steps.len() < before {
-            messages.count_bytes();
+        if !discarded.is_empty() {
             client.ending = Ending::Now;
         }
     }

@@ -52,15 +52,17 @@ struct Queue {
     sent: usize,
     bytes: usize,
     waiters: Vec<(u64, Waker)>,
-    /// The memory for encoding the largest item, while any is unsent. Large items are encoded one at a time.
+    /// The numbers and sizes of the items that are too large to be encoded in the reserve.
+    large: VecDeque<(u64, usize)>,
+    /// Room for encoding the largest item that is yet to be sent. Large items are encoded one at a time.
     earmark: Earmark,
 }
 
 impl Queue {
-    fn release_earmark_if_sent(&mut self) {
-        if self.sent == self.items.len() {
-            self.earmark.set(0);
-        }
+    /// Keeps room for encoding the items after this `number`.
+    fn earmark_after(&mut self, number: u64) {
+        let sizes = self.large.iter().filter(|(other, _)| *other > number).map(|(_, bytes)| *bytes);
+        self.earmark.set(sizes.max().unwrap_or(0));
     }
 }
 
@@ -176,15 +178,17 @@ impl Outbox {
             "the node must first hear of the dropped news"
         );
         queue.bytes += parcel.bytes;
+        let number = self.done() + queue.items.len() as u64 + 1;
         // This node's own items are not encoded.
-        if self.node != 0 {
+        if parcel.bytes > memory::SMALL_BYTES && self.node != 0 {
+            queue.large.push_back((number, parcel.bytes));
             queue.earmark.raise_to(parcel.bytes);
         }
         queue.items.push_back((parcel, waits));
         if queue.sent + 1 == queue.items.len() {
             self.sender.wake();
         }
-        self.done() + queue.items.len() as u64
+        number
     }
 
     pub(super) fn done(&self) -> u64 {
@@ -207,12 +211,15 @@ impl Outbox {
         self.queue.lock().items.front().map_or(0, |(parcel, _)| parcel.bytes)
     }
 
+    /// Keeps room for encoding all items again, while there is no link. Those that were sent still await their answer.
+    pub(crate) fn note_lost_link(&self) {
+        self.queue.lock().earmark_after(0);
+    }
+
     /// Has all items sent again, on a new link.
     pub(crate) fn rewind(&self) {
         let queue = &mut *self.queue.lock();
-        for (parcel, _) in queue.items.range(..queue.sent) {
-            queue.earmark.raise_to(parcel.bytes);
-        }
+        queue.earmark_after(0);
         queue.sent = 0;
     }
 
@@ -240,12 +247,12 @@ impl Outbox {
                 items.push((self.done() + queue.sent as u64, Arc::clone(parcel)));
             }
         }
-        queue.release_earmark_if_sent();
         if queue.sent == before {
-            Poll::Pending
-        } else {
-            Poll::Ready(Batch { items, last: self.done() + queue.sent as u64 })
+            return Poll::Pending;
         }
+        let last = self.done() + queue.sent as u64;
+        queue.earmark_after(last);
+        Poll::Ready(Batch { items, last })
     }
 
     /// Notes that the node has all items up to this `number`.
@@ -257,11 +264,12 @@ impl Outbox {
     fn remove(&self, queue: &mut Queue, count: usize) {
         queue.bytes -= queue.items.drain(..count).map(|(parcel, _)| parcel.bytes).sum::<usize>();
         queue.sent = queue.sent.saturating_sub(count);
-        queue.release_earmark_if_sent();
         if queue.items.is_empty() {
             queue.items.shrink_to(MAX_KEPT_ITEMS);
         }
         let done = self.done.fetch_add(count as u64, Ordering::AcqRel) + count as u64;
+        queue.large.retain(|(number, _)| *number > done);
+        queue.earmark_after(done + queue.sent as u64);
         queue.waiters.extract_if(.., |(number, _)| *number <= done).for_each(|(_, waker)| waker.wake());
     }
 
@@ -371,6 +379,28 @@ mod tests {
         assert!(next(&outbox).is_empty());
         outbox.rewind();
         assert_eq!(next(&outbox), ["3 Gone(5)"]);
+    }
+
+    #[test]
+    fn room_is_kept_for_the_largest_item_that_has_to_be_encoded() {
+        let outbox = opened();
+        let megabytes = || outbox.queue.lock().earmark.bytes() >> 20;
+        let send = || assert!(outbox.poll_batch(&mut Context::from_waker(Waker::noop())).is_ready());
+        for size in [3 << 20, 1 << 20, 1] {
+            outbox.tell(Item::Invalidate(9, Some(vec![vec![0; size]])));
+        }
+        assert_eq!(megabytes(), 3);
+        send();
+        assert_eq!(megabytes(), 1);
+        send();
+        assert_eq!(megabytes(), 0);
+
+        outbox.acknowledge(2);
+        outbox.note_lost_link();
+        assert_eq!(megabytes(), 1);
+        assert!(outbox.awaits_answer());
+        outbox.close();
+        assert_eq!(megabytes(), 0);
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Runner {
     pub(in crate::transaction) fn is_crowded_out(&self) -> bool {
         let has_lacked_memory = self.has_lacked_memory || self.replies.has_dropped;
         let own_bytes = self.replies.bytes();
-        // Large replies that do fit ask too, so that their crowd is remembered when the next one does not.
+        // The call also records a crowd. So it is made for large replies that fit, too: the next one may fail just after the crowd.
         let is_crowded =
             (has_lacked_memory || own_bytes > memory::SMALL_BYTES) && memory::was_taken_by_others(own_bytes);
         has_lacked_memory && is_crowded

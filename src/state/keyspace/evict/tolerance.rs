@@ -16,7 +16,7 @@ pub(super) struct Tolerance {
 #[derive(Default)]
 pub(super) struct OwnTolerance {
     bytes: usize,
-    /// The end of the period in which they were added. They end with it.
+    /// The end of the period in which `bytes` was set. A new period resets `bytes`.
     until_ms: i64,
 }
 
@@ -53,8 +53,9 @@ impl SeenTolerance<'_> {
         self.shared_bytes.map_or(0, |shared| shared + self.own.bytes)
     }
 
-    /// Tolerates `bytes` from now on. An increase within the `slack` stays with this thread. Of what other threads have added
-    /// meanwhile, `max_of_others` is kept. If the period was over, a new one lasts until `until_ms`.
+    /// Tolerates `bytes` from now on, plus at most `max_of_others` of what other threads have added since [`Tolerance::read`].
+    /// An increase within the `slack` stays with this thread, and 0 leaves the shared figure as it is. If the period was over,
+    /// a new one lasts until `until_ms`.
     pub(super) fn set(self, bytes: usize, slack: usize, max_of_others: usize, until_ms: i64) {
         if let Some(seen) = self.shared_bytes
             && (seen..=seen + slack).contains(&bytes)
