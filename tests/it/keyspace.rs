@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
+use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
+use crate::harness::cluster::Cluster;
 use crate::harness::{self, eventually};
 
 fn text(client: &mut Client, line: &str) -> String {
@@ -111,6 +113,65 @@ fn keys_that_nobody_touches_expire_and_everybody_is_told() {
     watcher.line("MULTI").expect("a reply");
     watcher.line("PING").expect("a reply");
     assert!(watcher.line("EXEC").expect("a reply").items().is_empty());
+}
+
+/// Commands that replace a value without reading it took an expired one for alive, so nobody heard that it had expired.
+#[test]
+fn a_key_past_its_time_expires_before_it_is_overwritten() {
+    overwrite_expired_keys(&harness::node(&[]));
+    overwrite_expired_keys(&Cluster::start(3).nodes[0]);
+}
+
+fn overwrite_expired_keys(node: &Server) {
+    const LINES: &[&str] = &[
+        "SET # v",
+        "SETEX # 100 v",
+        "MSET # v other v",
+        "RENAME other #",
+        "COPY set # REPLACE",
+        "SUNIONSTORE # set",
+        "ZUNIONSTORE # 1 set",
+        "SORT set STORE #",
+        "BITOP NOT # text",
+    ];
+    let (mut client, mut listener) = (node.connect(), node.connect());
+    for line in
+        ["CONFIG SET notify-keyspace-events Kxn", "DEBUG SET-ACTIVE-EXPIRE 0", "SADD set 1", "SET text a"]
+    {
+        assert!(!client.line(line).expect("a reply").is_error(), "{line}");
+    }
+    let keys = Vec::from_iter((0..LINES.len() + 3).map(|number| format!("key{number}")));
+    let written = keys.iter().map(|key| client.call(&["SET", key, "old", "PX", "1"]).expect("a reply"));
+    assert_eq!(written.filter(|reply| !reply.is_error()).count(), keys.len());
+    // Asking for a key would remove it, so this one is only there to show that the time has passed.
+    client.line("SET last v PX 50").expect("a reply");
+    eventually("all are past their time", || client.line("EXISTS last").expect("a reply").int() == Some(0));
+    listener.line("PSUBSCRIBE __keyspace@0__:key*").expect("a reply");
+
+    let mut keys = keys.iter();
+    let mut overwrite = |name: &str, write: &mut dyn FnMut(&str) -> String| {
+        let reply = write(keys.next().expect("a key for each command"));
+        let events = [(); 2].map(|()| {
+            let message = listener.recv().unwrap_or_else(|error| panic!("{name} answered {reply}: {error}"));
+            harness::text(&message.items()[3])
+        });
+        assert_eq!(events, ["expired", "new"], "{name}");
+    };
+    for line in LINES {
+        overwrite(line, &mut |key| client.line(&line.replace('#', key)).expect("a reply").to_string());
+    }
+    let dump = client.line("DUMP text").expect("a reply");
+    overwrite("RESTORE", &mut |key| {
+        let words = [b"RESTORE", key.as_bytes(), b"0", dump.text().expect("a payload"), b"REPLACE"];
+        client.call(&words).expect("a reply").to_string()
+    });
+    overwrite("a script", &mut |key| {
+        let script = "redis.call('SET', 'text', 'b') return redis.call('SET', KEYS[1], 'v')";
+        client.call(&["EVAL", script, "2", key, "text"]).expect("a reply").to_string()
+    });
+    overwrite("memcached's set", &mut |key| {
+        node.connect_memcached().line(&format!("set {key} 0 0 1\r\nv")).expect("a reply")
+    });
 }
 
 /// While data is imported from another server, expired keys stay: the importing client sees them, other

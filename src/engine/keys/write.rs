@@ -33,6 +33,8 @@ impl Keys<'_> {
         let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
         let overwritten = if tags.is_some() { self.type_to_overwrite(key) } else { None };
         let (at, h, seen) = self.locate(key);
+        // A value that is past its time expires first, with its event, as if housekeeping had been quicker.
+        let seen = self.place_in(at, h, seen, key).map_or(seen, |(_, place)| place);
         if self.is_cache() {
             self.note_put(at, h, key);
         }
