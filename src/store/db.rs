@@ -292,15 +292,16 @@ impl Db {
         clock: impl FnOnce(Option<u32>) -> u32,
         now_ms: i64,
     ) -> Previous {
-        self.put_tagged((h, Place::NOWHERE), key, payload, (extras, Some(Tags::NONE)), clock, now_ms)
+        let place = self.table.locate(h, key);
+        self.put_tagged((h, place), key, payload, (extras, Some(Tags::NONE)), clock, now_ms)
     }
 
     /// [`Db::put`] with tags; with `None`, the key keeps those that it has. It always keeps its lock.
-    /// Its entry was recently `seen` at a place.
+    /// The caller has just looked up the `place` of its entry.
     #[inline]
     pub(crate) fn put_tagged(
         &mut self,
-        (h, seen): (u32, Place),
+        (h, place): (u32, Option<Place>),
         key: &[u8],
         payload: Payload<'_>,
         (extras, tags): (Extras, Option<Tags>),
@@ -315,33 +316,32 @@ impl Db {
         self.before_change(h, key);
         self.versioned |= extras.cas != 0;
         self.lend_to_overwrite(h, key);
-        let (before, previous) =
-            match self.table.locate_near(h, key, seen).and_then(|place| self.table.at_mut(place)) {
-                Some(entry) => {
-                    let before = entry.expires_at();
-                    let mut previous = entry.displace().map_or(Previous::String, Previous::Object);
-                    if entry.is_attached() || !attachment.is_empty() {
-                        if entry.is_placeholder() {
-                            previous = Previous::Nothing;
-                        }
-                        attached::renew(&mut self.index, h, entry, tags, now_ms);
+        let (before, previous) = match place.and_then(|place| self.table.at_mut(place)) {
+            Some(entry) => {
+                let before = entry.expires_at();
+                let mut previous = entry.displace().map_or(Previous::String, Previous::Object);
+                if entry.is_attached() || !attachment.is_empty() {
+                    if entry.is_placeholder() {
+                        previous = Previous::Nothing;
                     }
-                    let clock = clock(Some(entry.clock()));
-                    entry.assign(payload, extras);
-                    entry.set_clock(clock);
-                    (before, previous)
+                    attached::renew(&mut self.index, h, entry, tags, now_ms);
                 }
-                None => {
-                    let mut entry = Entry::with_attachment(key, payload, extras, attachment);
-                    if !attachment.is_empty() {
-                        Index::update(&mut self.index, h, Attachment::NONE, attachment);
-                    }
-                    entry.set_clock(clock(None));
-                    self.weigh_in(&entry);
-                    self.table.insert_new(h, entry);
-                    (None, Previous::Nothing)
+                let clock = clock(Some(entry.clock()));
+                entry.assign(payload, extras);
+                entry.set_clock(clock);
+                (before, previous)
+            }
+            None => {
+                let mut entry = Entry::with_attachment(key, payload, extras, attachment);
+                if !attachment.is_empty() {
+                    Index::update(&mut self.index, h, Attachment::NONE, attachment);
                 }
-            };
+                entry.set_clock(clock(None));
+                self.weigh_in(&entry);
+                self.table.insert_new(h, entry);
+                (None, Previous::Nothing)
+            }
+        };
         if let Previous::Nothing = previous {
             self.take_remains(h, key);
         }

@@ -33,8 +33,13 @@ impl Keys<'_> {
         let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
         let overwritten = if tags.is_some() { self.type_to_overwrite(key) } else { None };
         let (at, h, seen) = self.locate(key);
+        let table = &self.held[at].1.dbs[db];
+        let mut place = table.locate_near(h, key, seen);
         // A value that is past its time expires first, with its event, as if housekeeping had been quicker.
-        let seen = self.place_in(at, h, seen, key).map_or(seen, |(_, place)| place);
+        if place.and_then(|place| table.at(place)).is_some_and(|entry| entry.is_expired(self.due_ms)) {
+            self.expire(key);
+            place = self.held[at].1.dbs[db].locate_near(h, key, seen);
+        }
         if self.is_cache() {
             self.note_put(at, h, key);
         }
@@ -45,7 +50,7 @@ impl Keys<'_> {
             None => recorder.fresh(now_ms),
         };
         match (
-            self.held[at].1.dbs[db].put_tagged((h, seen), key, payload, (extras, tags), clock, now_ms),
+            self.held[at].1.dbs[db].put_tagged((h, place), key, payload, (extras, tags), clock, now_ms),
             stand_in,
         ) {
             (Previous::Nothing, _) => {
