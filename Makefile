@@ -271,19 +271,16 @@ bench-counts:
 	benches/cluster_counts.py target/release/shoal
 
 # Memory, hits and CPU time with real pages, with and without compression; needs valkey-server.
-bench-compression:
-	cargo build --release
-	benches/compression.py target/release/shoal $(OPTIONS)
+bench-compression: dist
+	benches/compression.py target/dist/shoal $(OPTIONS)
 
 # The start, memory and idle load of gateways, and a request beside one through HAProxy; needs haproxy and redis-benchmark.
-bench-gateways:
-	cargo build --release
-	benches/gateways.py target/release/shoal
+bench-gateways: dist
+	benches/gateways.py target/dist/shoal
 
 # A rolling restart under load, beside that of a Valkey replica; needs ss, and 12 GB each of memory and disk. OPTIONS='--gigabytes 1' takes a third.
-bench-restart:
-	cargo build --release
-	benches/rolling_restart.py target/release/shoal $(OPTIONS)
+bench-restart: dist
+	benches/rolling_restart.py target/dist/shoal $(OPTIONS)
 
 # The instructions that a node takes per request, against benches/instructions.txt; needs valgrind and cc. What is inlined depends on the
 # codegen units, so this counts in the tests' build as `.ci/run` makes it.
