@@ -167,8 +167,7 @@ fn rename_key(cx: &mut Cx, from: &[u8], to: &[u8], only_new: bool) -> Result<boo
     if !cx.keys.exists(from) {
         return Err(error::NO_SUCH_KEY);
     }
-    // The lookup also lets an old value at `to` expire.
-    if from == to || (cx.keys.exists(to) && only_new) {
+    if from == to || (only_new && cx.keys.exists(to)) {
         return Ok(false);
     }
     cx.keys.need_whole(from)?;

@@ -217,8 +217,7 @@ impl Options {
 fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let options = Options::parse(args)?;
     let (key, now_ms) = (&args[1], cx.keys.now_ms);
-    // The lookup also lets an old value expire.
-    if cx.keys.exists(key) && !options.replace {
+    if !options.replace && cx.keys.exists(key) {
         return Err(CmdError::new("BUSYKEY Target key name already exists."));
     }
     let expires_at = match parse::int(&args[2])? {

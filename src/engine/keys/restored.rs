@@ -21,7 +21,7 @@ impl Keys<'_> {
         let (db, now_ms) = (self.db, self.now_ms);
         // An entry that is only there for its lock has no value to put in place of another.
         let has_value = !entry.is_expired(now_ms) || self.is_importing() && !entry.is_placeholder();
-        if self.exists(key) && !(replaces && has_value) {
+        if !(replaces && has_value) && self.exists(key) {
             return false;
         }
         let (partition, h) = self.enter(key);

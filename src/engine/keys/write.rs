@@ -6,6 +6,7 @@ use crate::state::keyspace::lazyfree::Garbage;
 use crate::store::attachment::{Lock, Tags};
 use crate::store::db::{Previous, Ready};
 use crate::store::entry::{Entry, Extras, Payload, ValueRef};
+use crate::store::table::Place;
 use crate::store::value::Object;
 
 impl Keys<'_> {
@@ -33,13 +34,7 @@ impl Keys<'_> {
         let (recorder, now_ms, db) = (self.recorder(), self.now_ms, self.db);
         let overwritten = if tags.is_some() { self.type_to_overwrite(key) } else { None };
         let (at, h, seen) = self.locate(key);
-        let table = &self.held[at].1.dbs[db];
-        let mut place = table.locate_near(h, key, seen);
-        // A value that is past its time expires first, with its event, as if housekeeping had been quicker.
-        if place.and_then(|place| table.at(place)).is_some_and(|entry| entry.is_expired(self.due_ms)) {
-            self.expire(key);
-            place = self.held[at].1.dbs[db].locate_near(h, key, seen);
-        }
+        let place = self.expire_before_overwrite(at, h, seen, key);
         if self.is_cache() {
             self.note_put(at, h, key);
         }
@@ -74,6 +69,19 @@ impl Keys<'_> {
         self.note_overwritten(key, overwritten);
     }
 
+    /// Lets a value of `key` that is past its time expire, with its event, as if housekeeping had been quicker. Returns the place
+    /// of the entry that is left to overwrite. That may be an expired one which has to stay, for example because it is locked.
+    #[inline(always)]
+    fn expire_before_overwrite(&mut self, at: usize, h: u32, seen: Place, key: &[u8]) -> Option<Place> {
+        let table = &self.held[at].1.dbs[self.db];
+        let place = table.locate_near(h, key, seen)?;
+        if !table.at(place)?.is_expired(self.due_ms) {
+            return Some(place);
+        }
+        self.expire(key);
+        self.held[at].1.dbs[self.db].locate_near(h, key, seen)
+    }
+
     /// Sets the object of `key`, replacing any old value.
     pub fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
         let extras = Extras { expires_at, ..Extras::default() };
@@ -85,7 +93,8 @@ impl Keys<'_> {
         use crate::store::table::Keyed;
         let selected_db = std::mem::replace(&mut self.db, db);
         self.forget_routed();
-        let (at, h) = self.enter_at(entry.key());
+        let (at, h, seen) = self.locate(entry.key());
+        self.expire_before_overwrite(at, h, seen, entry.key());
         if db != selected_db {
             // A compressed string would keep its old database's dictionary alive after a flush there. So decompress it,
             // but only if there is room, as a move must not fail for lack of memory.
