@@ -37,7 +37,7 @@ use model::Model;
 use parking_lot::Mutex;
 use removal::{Freed, evict};
 use sample::Pool;
-use scope::Policy;
+use scope::{Policy, node_excess};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
@@ -223,7 +223,7 @@ pub(super) fn is_stuck(state: &State, scope: Scope) -> bool {
 fn is_tolerated(state: &State, scope: Scope, excess: usize) -> bool {
     if state.import.is_standby() && state.forbids_eviction() {
         let max = Scope::Shared.limit(state);
-        return max == 0 || node_bytes(state).saturating_sub(max) < max / STANDBY_DIVISOR;
+        return max == 0 || node_excess(state) < max / STANDBY_DIVISOR;
     }
     copies::give_way_to(state, scope, excess)
 }
@@ -253,10 +253,8 @@ pub(crate) fn make_room_for(state: &State, stats: &WorkerStats, now_ms: i64, db:
         return shared;
     }
     let scope = Scope::Cache(db);
-    let max = state.config.size(id::MAXMEMORY);
-    let node_excess =
-        || if grows && shared == Room::None { node_bytes(state).saturating_sub(max) } else { 0 };
-    reduce(state, stats, now_ms, scope, || scope.excess(state).max(node_excess()))
+    let for_node = || if grows && shared == Room::None { node_excess(state) } else { 0 };
+    reduce(state, stats, now_ms, scope, || scope.excess(state).max(for_node()))
 }
 
 /// Whether writes in database `db` have to wait for eviction. Ask this after [`Room::Wanted`].
@@ -264,11 +262,8 @@ pub(crate) fn is_outrun(state: &State, now_ms: i64, db: usize) -> bool {
     let scope = Scope::of(state, db);
     let allowed = scope.limit(state).saturating_add(copies::grant_excess(state, scope));
     // A cache also evicts to make room on a full node.
-    let max = Scope::Shared.limit(state);
-    let scope_excess = scope.used(state).saturating_sub(allowed);
-    let node_excess =
-        if max != 0 && scope != Scope::Shared { node_bytes(state).saturating_sub(max) } else { 0 };
-    let excess = scope_excess.max(node_excess);
+    let for_node = if scope == Scope::Shared { 0 } else { node_excess(state) };
+    let excess = scope.used(state).saturating_sub(allowed).max(for_node);
     excess > state.eviction.of(scope).lag.lock().ceiling(allowed, excess, now_ms)
 }
 

@@ -1,7 +1,7 @@
 //! Eviction for another node: what a full node asks of the primaries of its replicas, and what these do about it.
 
 use super::removal::evict;
-use super::scope::{Scope, node_bytes};
+use super::scope::{Scope, node_excess};
 use super::{Progress, REMOTE_TIMEOUT_MS, Room, census, copies};
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
@@ -56,12 +56,8 @@ fn take_remote_bytes(state: &State, scope: Scope) -> usize {
         return 0;
     }
     // A cache also evicts to make room on a full node.
-    let node_excess = || {
-        Some(state.config.size(id::MAXMEMORY))
-            .filter(|max| *max != 0)
-            .map_or(0, |max| node_bytes(state).saturating_sub(max))
-    };
-    let excess = scope.excess(state).max(node_excess()).saturating_sub(copies::grant_excess(state, scope));
+    let excess =
+        scope.excess(state).max(node_excess(state)).saturating_sub(copies::grant_excess(state, scope));
     let part = (excess / (state.config.size(id::COPIES) + 1)).max(scope.limit(state) / SMALL_EXCESS_DIVISOR);
     let all = all.min(excess);
     if all > part {

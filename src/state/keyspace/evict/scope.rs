@@ -189,6 +189,14 @@ pub(crate) fn node_bytes(state: &State) -> usize {
     })
 }
 
+/// By how many bytes the whole node exceeds `maxmemory`, if that is set. Unused quotas do not count.
+pub(super) fn node_excess(state: &State) -> usize {
+    match Scope::Shared.limit(state) {
+        0 => 0,
+        max => node_bytes(state).saturating_sub(max),
+    }
+}
+
 /// What a node that uses `bytes` would use if its caches were at their quotas.
 pub(super) fn beside_quotas(state: &State, bytes: usize) -> usize {
     let mut quotas = 0usize;
