@@ -201,7 +201,7 @@ fn copy(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if db == cx.keys.db && from == to {
         return Err(error::SAME_OBJECT);
     }
-    let free = cx.keys.read(from).is_some() && (in_db(cx, db, |cx| !cx.keys.exists(to)) || replace);
+    let free = cx.keys.read(from).is_some() && (replace || in_db(cx, db, |cx| !cx.keys.exists(to)));
     if free && let Some(entry) = cx.keys.peek(from) {
         cx.keys.need_whole(from)?;
         let _memory = cx.keys.grant_for_moving(from, true)?;

@@ -88,7 +88,8 @@ impl Keys<'_> {
         self.put(key, Payload::Object(object), extras);
     }
 
-    /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays.
+    /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays. An old
+    /// value that is past its time expires first.
     pub fn insert(&mut self, db: usize, mut entry: Entry) {
         use crate::store::table::Keyed;
         let selected_db = std::mem::replace(&mut self.db, db);

@@ -253,8 +253,8 @@ pub(crate) fn make_room_for(state: &State, stats: &WorkerStats, now_ms: i64, db:
         return shared;
     }
     let scope = Scope::Cache(db);
-    let for_node = || if grows && shared == Room::None { node_excess(state) } else { 0 };
-    reduce(state, stats, now_ms, scope, || scope.excess(state).max(for_node()))
+    let excess_of_node = || if grows && shared == Room::None { node_excess(state) } else { 0 };
+    reduce(state, stats, now_ms, scope, || scope.excess(state).max(excess_of_node()))
 }
 
 /// Whether writes in database `db` have to wait for eviction. Ask this after [`Room::Wanted`].
@@ -262,8 +262,8 @@ pub(crate) fn is_outrun(state: &State, now_ms: i64, db: usize) -> bool {
     let scope = Scope::of(state, db);
     let allowed = scope.limit(state).saturating_add(copies::grant_excess(state, scope));
     // A cache also evicts to make room on a full node.
-    let for_node = if scope == Scope::Shared { 0 } else { node_excess(state) };
-    let excess = scope.used(state).saturating_sub(allowed).max(for_node);
+    let excess_of_node = if scope == Scope::Shared { 0 } else { node_excess(state) };
+    let excess = scope.used(state).saturating_sub(allowed).max(excess_of_node);
     excess > state.eviction.of(scope).lag.lock().ceiling(allowed, excess, now_ms)
 }
 

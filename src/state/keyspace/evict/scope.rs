@@ -189,7 +189,8 @@ pub(crate) fn node_bytes(state: &State) -> usize {
     })
 }
 
-/// By how many bytes the whole node exceeds `maxmemory`, if that is set. Unused quotas do not count.
+/// By how many bytes the whole node exceeds `maxmemory`; 0 without that limit. Unlike the excess of [`Scope::Shared`], it
+/// does not count the free part of a quota as used.
 pub(super) fn node_excess(state: &State) -> usize {
     match Scope::Shared.limit(state) {
         0 => 0,
