@@ -91,10 +91,8 @@ async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
         if let Some(link) = link
             && node.attach(state, &link.sender(), Opener::This)
         {
-            if token != 0 {
-                // The member has no other link to a gateway, and learns of this one by its first frame.
-                node.probe(state);
-            }
+            // A member opens no link to a gateway or to a node that is down, and learns of this one by its first frame.
+            node.probe(state);
             let end = link.run(|sender, frame| take(state, sender, &frame, Opener::This)).await;
             tracing::debug!("nothing is heard of node {id:016x} any more: {end}");
             // Its invalidations may be long in coming.

@@ -161,8 +161,8 @@ impl PubSub {
                 self.patterns.write().entry(name.into()).or_insert((reading, Vec::new())).1.push(client);
             }
         }
-        self.count.fetch_add(1, Ordering::Relaxed);
         self.changed.lock().push((kind, name.into()));
+        self.count.fetch_add(1, Ordering::Release);
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
@@ -359,6 +359,11 @@ impl PubSub {
             Kind::Shard => self.shards.read().len(),
             Kind::Pattern => self.patterns.read().len(),
         }
+    }
+
+    /// The number of subscriptions, apart from those of Sentinel's clients, of which other nodes are not told.
+    fn ordinary_len(&self) -> usize {
+        self.count.load(Ordering::Acquire).saturating_sub(self.of_sentinels.load(Ordering::Relaxed))
     }
 
     /// Whether there are no subscriptions.

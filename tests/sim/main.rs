@@ -41,6 +41,7 @@ mod snapshots;
 mod sockets;
 mod stories;
 mod streams;
+mod subscribing;
 mod taps;
 mod tracking;
 mod transfers;

@@ -123,6 +123,8 @@ pub struct Network {
     /// Replication from one node to another that stalls, as a single connection may: at the records of which partition,
     /// and after how many of them.
     holds: BTreeMap<(usize, usize), (u8, usize)>,
+    /// Until when the connections that one node has opened to another stall, while those of the other one do not.
+    pub stalls: BTreeMap<(usize, usize), u64>,
     /// Until this time, all messages take longer.
     pub slow_until: u64,
     /// Whether no message takes long, for a test that times its faults itself.
@@ -269,7 +271,8 @@ fn deliver(w: &mut World, conn: ConnId, direction: usize) {
     if this.is_broken {
         return;
     }
-    if w.net.is_cut(from.0, to.0) || !w.net.passes(conn, direction) {
+    let is_stalled = w.net.stalls.get(&(this.ends[0].0, this.ends[1].0)).is_some_and(|until| w.now < *until);
+    if is_stalled || w.net.is_cut(from.0, to.0) || !w.net.passes(conn, direction) {
         return w.after(10 * MS, move |w| deliver(w, conn, direction));
     }
     let Some(message) = w.net.conns[conn].directions[direction].queue.pop_front() else { return };

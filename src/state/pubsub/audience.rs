@@ -4,6 +4,9 @@
 //! is down. So a node relies on what it knows of another only if that has answered a probe under its present lease, and
 //! otherwise sends it everything.
 //!
+//! Nobody awaits a release at a node that has no subscribers. So the first subscription of a node is confirmed only when the
+//! releases that are on their way to it have arrived. They would otherwise disturb the order of later messages.
+//!
 //! A listed gateway tells the members its subscriptions, but is told none: its own messages go through its uplink (`relay.rs`).
 
 use super::Kind;
@@ -53,7 +56,7 @@ pub(crate) struct Audience {
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
     prefixes: Mutex<Vec<Vec<u8>>>,
-    /// Grows whenever this node may have got [in touch](State::is_in_touch).
+    /// Grows whenever this node may have got [in touch](State::is_in_touch), or a [fence](Neighbour::send_fence) is answered.
     pub contacts: EventCount,
     /// The last lease epoch in which this node has been in touch.
     pub(super) checked_epoch: AtomicU64,
@@ -128,9 +131,8 @@ impl State {
             if !self.pubsub.is_empty() {
                 targets.add(&self.audience.own);
             }
-            let may_hear = |node: &&Arc<Neighbour>| {
-                (!node.is_current(self) || node.subscribers.read().hears_any()) && node.outbox.takes_news()
-            };
+            let may_hear =
+                |node: &&Arc<Neighbour>| node.may_have_subscribers(self) && node.outbox.takes_news();
             self.audience
                 .neighbours
                 .read()
@@ -272,7 +274,8 @@ impl State {
             // The node of a key may know of a subscription before this one does.
             if is_target || (ends_holds && node.outbox.is_open()) {
                 let number = node.outbox.push(Arc::clone(parcel), Waits::default());
-                if is_target || node.subscribers.read().hears_any() {
+                // It is awaited wherever a subscriber may be, or the connection's next messages could overtake it.
+                if is_target || node.may_have_subscribers(self) {
                     arrivals.add(&node.outbox, number);
                 }
             }
@@ -309,14 +312,22 @@ impl State {
     pub(crate) fn note_interest(&self) {
         let mut known = self.audience.prefixes.lock();
         let (nodes, mut batch) = (self.audience.reachable_members(), Subscriptions::default());
-        let changed = self.pubsub.take_changed();
+        // In this order: a subscription is among the changes before it is counted.
+        let (subscriptions, changed) = (self.pubsub.ordinary_len(), self.pubsub.take_changed());
         if nodes.is_empty() {
             return;
         }
+        // With more subscriptions than changes, they know one already.
+        let (may_know_none, mut tells_any) = (subscriptions <= changed.len(), false);
         for (kind, name) in changed {
-            batch.add(&nodes, kind, &name, self.pubsub.listeners(kind, &name));
+            let count = self.pubsub.listeners(kind, &name);
+            tells_any |= count > 0;
+            batch.add(&nodes, kind, &name, count);
         }
         batch.send(&nodes);
+        if may_know_none && tells_any {
+            nodes.iter().for_each(|node| node.send_fence());
+        }
         let prefixes = self.tracking.own_prefixes();
         if *known != prefixes {
             tell_interest(&nodes, Item::Prefixes(prefixes.clone()));
@@ -354,13 +365,13 @@ impl State {
     }
 
     /// Answers a probe. That must not get between the items which list all subscriptions.
-    pub(super) fn echo(&self, outbox: &Outbox, epoch: u64) {
+    pub(super) fn echo(&self, outbox: &Outbox, number: u64) {
         let _telling = self.audience.prefixes.lock();
-        outbox.tell(Item::Echo(epoch));
+        outbox.tell(Item::Echo(number));
     }
 
     /// What has to arrive before the other nodes know all that they have been told of subscriptions. `None` until this node is in
-    /// touch with all that are up.
+    /// touch with all that are up, and they have answered its [fences](Neighbour::send_fence).
     pub(crate) fn interest_on_its_way(&self) -> Option<Arrivals> {
         let (map, mut arrivals) = (self.cluster.map(), Arrivals::default());
         if self.cluster.is_gateway() && !self.has_listeners() && !self.is_up() {
@@ -371,7 +382,8 @@ impl State {
             return None;
         }
         for node in self.audience.neighbours.read().iter() {
-            if self.awaits(node) && !(node.outbox.is_open() && node.is_current(self)) {
+            if self.awaits(node) && !(node.outbox.is_open() && node.is_current(self) && !node.awaits_fence())
+            {
                 return None;
             }
             arrivals.add(&node.outbox, node.interest.load(Ordering::Acquire));
@@ -407,5 +419,62 @@ fn tell_interest(nodes: &[Arc<Neighbour>], item: Item) {
     let parcel = Parcel::new(item);
     for node in nodes {
         node.interest.fetch_max(node.outbox.push(Arc::clone(&parcel), Waits::default()), Ordering::AcqRel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::clients::ClientShared;
+    use crate::state::pubsub::PubSub;
+    use crate::state::pubsub::notice::FENCE;
+
+    fn add_neighbour(state: &State) -> Arc<Neighbour> {
+        let node = Arc::new(Neighbour::new(7));
+        state.audience.neighbours.write().push(Arc::clone(&node));
+        state.open_to(&node);
+        node
+    }
+
+    #[test]
+    fn a_release_is_awaited_at_each_node_that_may_have_a_subscriber() {
+        let state = State::new(Default::default(), 1, Default::default());
+        let node = add_neighbour(&state);
+        let is_awaited = || {
+            let step = ReleasedRequest { holds: vec![1], ..ReleasedRequest::default() };
+            !state.release(1, vec![step], &Targets::default()).are_done()
+        };
+        assert!(is_awaited(), "its subscriptions are not known");
+        node.receive(&state, 0, vec![(1, Item::Echo(state.cluster.lease_epoch()))]);
+        assert!(!is_awaited(), "it is known to have none");
+        let counts = vec![(Kind::Channel, ByteBuf::from("news"), 1)];
+        node.receive(&state, 0, vec![(2, Item::Subscribers(counts))]);
+        assert!(is_awaited(), "it has one");
+    }
+
+    #[test]
+    fn only_a_first_subscription_waits_for_a_fence() {
+        let state = State::new(Default::default(), 1, Default::default());
+        let (node, client) = (add_neighbour(&state), state.clients.add(String::new(), String::new(), 0));
+        let awaits_fence_after = |change: fn(&PubSub, Kind, &[u8], &Arc<ClientShared>), name: &str| {
+            change(&state.pubsub, Kind::Channel, name.as_bytes(), &client);
+            state.note_interest();
+            node.awaits_fence()
+        };
+        let echo = |item, fence| node.receive(&state, 0, vec![(item, Item::Echo(FENCE | fence))]);
+        assert!(awaits_fence_after(PubSub::subscribe, "first"));
+        echo(1, 1);
+        assert!(!awaits_fence_after(PubSub::subscribe, "second"));
+        assert!(!awaits_fence_after(PubSub::unsubscribe, "first"));
+        assert!(!awaits_fence_after(PubSub::unsubscribe, "second"));
+        assert!(awaits_fence_after(PubSub::subscribe, "third"));
+
+        // The fence is dropped with the outbox, and another one takes its place.
+        node.outbox.close();
+        state.open_to(&node);
+        echo(2, 2);
+        assert!(node.awaits_fence());
+        echo(3, 3);
+        assert!(!node.awaits_fence());
     }
 }

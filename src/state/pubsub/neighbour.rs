@@ -1,6 +1,6 @@
 //! Another member or a listed gateway, as pub/sub and client-side caching see it: what it is told, and what it tells.
 
-use super::notice::{Item, Publisher, UNCACHED, UNTRACKED};
+use super::notice::{FENCE, Item, Publisher, UNCACHED, UNTRACKED};
 use super::outbox::Outbox;
 use super::remote_subscribers::RemoteSubscribers;
 use super::tracking::{self, Mode, NOBODY, Tracker};
@@ -27,6 +27,9 @@ pub(crate) struct Neighbour {
     /// The lease epochs of the last probe, and of the last one that it has answered.
     probed: AtomicU64,
     echoed: AtomicU64,
+    /// The numbers of the last [fence](Neighbour::send_fence), and of the last one that it has answered.
+    fences: AtomicU64,
+    echoed_fence: AtomicU64,
     /// The links with it, by [`Opener`]. A node that is down has only those that it has opened.
     links: Mutex<[Option<Sender>; 2]>,
     /// Counts the changes of `links`.
@@ -62,6 +65,8 @@ impl Neighbour {
             interest: AtomicU64::new(0),
             probed: AtomicU64::new(NEVER),
             echoed: AtomicU64::new(NEVER),
+            fences: AtomicU64::new(0),
+            echoed_fence: AtomicU64::new(0),
             links: Mutex::default(),
             linked: EventCount::default(),
             inbox: Mutex::default(),
@@ -79,6 +84,11 @@ impl Neighbour {
         is_current
     }
 
+    /// Whether it is known to have subscribers, or is not [current](Neighbour::is_current).
+    pub(super) fn may_have_subscribers(&self, state: &State) -> bool {
+        !self.is_current(state) || self.subscribers.read().hears_any()
+    }
+
     /// Notes that it may have subscriptions that this node does not know, or the other way round.
     pub(super) fn doubt(&self) {
         self.echoed.store(NEVER, Ordering::Release);
@@ -88,6 +98,21 @@ impl Neighbour {
         let epoch = state.cluster.lease_epoch();
         self.probed.store(epoch, Ordering::Release);
         self.outbox.tell(Item::Probe(epoch));
+        // Whatever calls for a probe may also have dropped a fence, or its echo.
+        if self.awaits_fence() {
+            self.send_fence();
+        }
+    }
+
+    /// Sends a *fence*, a probe behind the subscriptions that it was told. The echo comes after all that the neighbour had queued
+    /// before it learned of them. An acknowledgement may not, as it travels on the other link.
+    pub(super) fn send_fence(&self) {
+        let number = self.fences.fetch_add(1, Ordering::AcqRel) + 1;
+        self.outbox.tell(Item::Probe(FENCE | number));
+    }
+
+    pub(super) fn awaits_fence(&self) -> bool {
+        self.echoed_fence.load(Ordering::Acquire) < self.fences.load(Ordering::Acquire)
     }
 
     /// The open link of this `opener`.
@@ -229,9 +254,13 @@ impl Neighbour {
                 counts.iter().for_each(|(kind, name, count)| subscribers.set(*kind, name, *count, now_ns));
             }
             Item::Prefixes(prefixes) => self.track_prefixes(state, inbox, prefixes),
-            Item::Probe(epoch) => state.echo(&self.outbox, epoch),
-            Item::Echo(epoch) => {
-                self.echoed.store(epoch, Ordering::Release);
+            Item::Probe(number) => state.echo(&self.outbox, number),
+            Item::Echo(number) => {
+                if number & FENCE == 0 {
+                    self.echoed.store(number, Ordering::Release);
+                } else {
+                    self.echoed_fence.fetch_max(number & !FENCE, Ordering::AcqRel);
+                }
                 state.audience.contacts.increase();
             }
             Item::MarkedDown => state.close_subscribers(),

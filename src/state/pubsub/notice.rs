@@ -18,6 +18,8 @@ pub(super) const OVERHEAD_BYTES: usize = 96;
 pub(super) const UNCACHED: u64 = 0;
 /// Likewise, and only in answer to [`UNCACHED`]: the sender no longer tracks these keys for the receiver.
 pub(super) const UNTRACKED: u64 = u64::MAX;
+/// The bit that makes an [`Item::Probe`] a [fence](super::neighbour::Neighbour::send_fence).
+pub(super) const FENCE: u64 = 1 << 63;
 
 /// A published message, or a keyspace event on one of its channels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +144,8 @@ pub(crate) enum Item {
     Subscribers(Vec<(Kind, ByteBuf, usize)>),
     /// The prefixes that they track in broadcast mode.
     Prefixes(Vec<Vec<u8>>),
-    /// Asks for an [`Item::Echo`] of this lease epoch, which shows that the sender knows all subscriptions.
+    /// Asks for an [`Item::Echo`] of this lease epoch, which shows that the sender knows all subscriptions. Or, with [`FENCE`], of
+    /// the number of a fence.
     Probe(u64),
     Echo(u64),
     Notice(Notice),

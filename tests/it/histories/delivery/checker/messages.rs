@@ -156,8 +156,12 @@ fn check_subscription(
             found.push((Kind::Phantom, id));
             continue;
         };
+        let was_sent_before_confirmation =
+            subscription.confirmed_us.values().all(|at_us| message.sent_us < *at_us);
         let due = due.entry(message.publisher).or_default();
+        // A connection's node keeps the order only for the subscribers that it knows of.
         if message.outcome == Outcome::Done
+            && !was_sent_before_confirmation
             && message.place < *due
             && is_overtaken(history, effects, id, subscription.node, &subscription.received[..at])
         {
@@ -165,8 +169,7 @@ fn check_subscription(
         }
         *due = message.place.max(*due);
         // Its other partitions may have committed it before the subscriber's node began to listen.
-        let is_heard_in_part = effect.is_some_and(|keys| keys.len() > 1)
-            && subscription.confirmed_us.values().all(|at_us| message.sent_us < *at_us);
+        let is_heard_in_part = was_sent_before_confirmation && effect.is_some_and(|keys| keys.len() > 1);
         for (&key, &position) in effect.into_iter().flatten() {
             let latest = latest.entry(key).or_default();
             if position < *latest && !is_heard_in_part {

@@ -52,7 +52,13 @@ fn messages_must_come_once_and_in_order() {
 }
 
 #[test]
-fn only_a_transaction_on_several_keys_from_before_the_subscription_may_come_late() {
+fn only_a_request_from_before_the_subscription_may_be_overtaken_by_its_connection() {
+    assert_eq!(found(heard(&[1, 0, 2]), |it| message(it, 0).sent_us = 4), []);
+    assert_eq!(found(heard(&[1, 0, 2]), |it| message(it, 0).sent_us = 5), [Kind::PublisherOrder]);
+}
+
+#[test]
+fn only_a_transaction_on_several_keys_from_before_the_subscription_may_be_overtaken_on_a_key() {
     let is_older = |it: &mut History| message(it, 1).sent_us = 4;
     let has_two_keys = |it: &mut History| it.writes.push(vec![1]);
     assert_eq!(found(heard(&[0, 2, 1]), is_older), [Kind::KeyOrder]);

@@ -1,0 +1,86 @@
+//! The first subscriber of a node, of which a publisher's node learns later than the primary of the publisher's keys.
+
+use crate::lists::{element, name};
+use crate::sessions::{self, Session, Workload};
+use crate::world::{MS, Setting, World};
+use crate::{checks, network};
+
+const PUBLISHER: usize = 0;
+const PRIMARY: usize = 1;
+const SUBSCRIBER: usize = 2;
+
+struct Scene {
+    w: World,
+    publisher: Session,
+    subscriber: Session,
+    /// Without any subscriber that the publisher's node knows of, nothing would be held.
+    _other_subscriber: Session,
+    /// A key of the primary. So is any that begins with it.
+    key: String,
+}
+
+impl Scene {
+    /// Publishes 1 and 2 in a pipeline while the subscription is not confirmed. The subscriber's node then holds 2, and its release
+    /// is slow to arrive.
+    fn with_a_release_on_its_way() -> Scene {
+        let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
+        let _other_subscriber = subscribe(&mut w, PRIMARY);
+        w.run_ms(1000);
+        let nth = w.clients.keys.iter().position(|key| checks::serves(&w, PRIMARY, key.partition));
+        let key = name(&w, "topic", nth.expect("a key of each node"));
+
+        network::cut(&mut w, SUBSCRIBER, PUBLISHER, 100 * MS);
+        w.net.stalls.insert((PUBLISHER, SUBSCRIBER), w.now + 250 * MS);
+        let subscriber = subscribe(&mut w, SUBSCRIBER);
+        w.run_ms(20);
+        let mut scene =
+            Scene { publisher: sessions::connect_to(&w, PUBLISHER), w, subscriber, _other_subscriber, key };
+        scene.publish("", &[1, 2]);
+        scene
+    }
+
+    /// Sends a pipeline with a transaction for each of the `messages`, which writes the key with this `suffix`.
+    fn publish(&mut self, suffix: &str, messages: &[u64]) {
+        let write = format!("INCR {}{suffix}", self.key);
+        let lines =
+            |message| ["MULTI".into(), write.clone(), format!("PUBLISH news {message}"), "EXEC".into()];
+        send(&mut self.w, &self.publisher, messages.iter().flat_map(lines).collect());
+        self.w.run_ms(20);
+    }
+
+    fn await_replies(&mut self) {
+        self.w.run_while(|w| w.sessions.open().next().map(String::from));
+    }
+
+    fn heard(mut self) -> Vec<u64> {
+        self.w.run_ms(500);
+        self.subscriber.socket.borrow().pushes.iter().map(|(_, push)| element(&push.items()[2])).collect()
+    }
+}
+
+fn send(w: &mut World, session: &Session, lines: Vec<String>) {
+    sessions::send(w, session.clone(), lines, |_, (_, replies)| assert!(replies.are_complete()));
+}
+
+fn subscribe(w: &mut World, at: usize) -> Session {
+    let session = sessions::connect_to(w, at);
+    send(w, &session, vec!["HELLO 3".into(), "SUBSCRIBE news".into()]);
+    session
+}
+
+#[test]
+fn requests_before_the_confirmation_keep_the_order_of_their_key() {
+    let mut scene = Scene::with_a_release_on_its_way();
+    scene.publish("", &[3]);
+    assert_eq!(scene.heard(), [1, 2, 3]);
+}
+
+/// The confirmation came before the release. So 3 waited behind 2, and 4 overtook both.
+#[test]
+fn requests_after_the_confirmation_keep_the_order_of_their_connection() {
+    let mut scene = Scene::with_a_release_on_its_way();
+    scene.await_replies();
+    scene.publish("", &[3]);
+    scene.publish("-other", &[4]);
+    assert_eq!(scene.heard(), [1, 2, 3, 4]);
+}
