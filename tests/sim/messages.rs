@@ -7,8 +7,10 @@
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
 use crate::sockets::Said;
-use crate::world::{MS, World};
+use crate::world::{MS, Setting, World};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 const PAUSE_MS: u64 = 150;
 /// A pipeline that takes less than this keeps the order of its messages, even if a node's clock is fast.
@@ -136,28 +138,34 @@ pub fn check(w: &mut World) {
 /// After a long pause, a node gave up a write, and discarded the message that followed it. But it replied that this had been delivered.
 #[test]
 fn a_message_that_is_discarded_is_not_acknowledged() {
-    use crate::world::{MS, Setting};
+    let mut discarded = 0;
+    // The write waits for the transaction, and is given up only if the pause begins during that.
+    for pause_after in (0..16).map(|step| step * MS / 4) {
+        let [write, publish] = write_and_publish_around_a_pause(pause_after);
+        let is_acknowledged = matches!(publish, Said::Reply(_));
+        assert!(!is_acknowledged || write == Said::Reply(b":2\r\n".into()), "{write:?} at {pause_after} ns");
+        discarded += usize::from(!is_acknowledged);
+    }
+    assert!(discarded > 0, "no pause made the node give up");
+}
+
+/// What is said to a write and a PUBLISH behind a transaction, if their node pauses so many ns after they are sent.
+fn write_and_publish_around_a_pause(pause_after: u64) -> [Said; 2] {
     let mut w =
         crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, sessions::Workload::Messages) });
     sessions::go_on(&mut w, PAUSE_MS, subscribe);
     w.run_ms(1000);
-    sessions::go_on(&mut w, PAUSE_MS, |w, session| {
-        let at = session.node();
-
-        let nth = w
-            .clients
-            .keys
-            .iter()
-            .position(|key| !crate::checks::serves(w, at, key.partition))
-            .expect("another node's key");
-        let [key, other] = [nth, nth + 1].map(|nth| name(w, "topic", nth));
-        // The write waits for the transaction, during which the pause begins.
-        let lines = format!("MULTI;INCR {key};INCR {other};EXEC;INCR {key};PUBLISH news 1");
-        sessions::send(w, session, lines.split(';').map(String::from).collect(), |w, (_, replies)| {
-            assert!(!matches!(replies.all[5], Said::Reply(_)), "{}", w.trace.borrow().tail());
-            w.clients.is_over = true;
-        });
-        w.after(MS / 100, move |w| crate::faults::pause(w, at, 6000 * MS));
+    let session = sessions::connect(&mut w).expect("all nodes run");
+    let at = session.node();
+    let nth = w.clients.keys.iter().position(|key| !crate::checks::serves(&w, at, key.partition));
+    let [key, other] = [0, 1].map(|next| name(&w, "topic", nth.expect("another node's key") + next));
+    let lines = format!("MULTI;INCR {key};INCR {other};EXEC;INCR {key};PUBLISH news 1");
+    let said = Rc::new(RefCell::new(Vec::new()));
+    let heard = Rc::clone(&said);
+    sessions::send(&mut w, session, lines.split(';').map(String::from).collect(), move |_, (_, replies)| {
+        heard.replace(replies.all);
     });
-    w.run_while(|w| (!w.clients.is_over).then(|| "the pipeline still waits".into()));
+    w.after(pause_after, move |w| crate::faults::pause(w, at, 6000 * MS));
+    w.run_while(|_| said.borrow().is_empty().then(|| "the pipeline still waits".into()));
+    [4, 5].map(|nth| said.borrow()[nth].clone())
 }
