@@ -191,7 +191,7 @@ fn add(mut bytes: i64, slack: u64) {
 fn publish(bytes: i64) {
     let before = USED.fetch_add(bytes, Ordering::Relaxed);
     if bytes > 0 {
-        ALLOCATED.fetch_add(bytes as u64, Ordering::Relaxed);
+        reserve::note_allocated(ALLOCATED.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64);
     }
     reserve::note_used(usize::try_from(before + bytes).unwrap_or(0));
 }

@@ -17,7 +17,7 @@
 
 use super::limit::allowed;
 use super::pledge::pledged;
-use super::{For, room, used};
+use super::{For, allocated, room, used};
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
@@ -29,6 +29,9 @@ const RESERVE_DIVISOR: usize = 8;
 const MAX_RESERVE_BYTES: usize = 1 << 30;
 /// The waste is measured again before work of so many bytes, and once the used memory has changed by as much.
 pub(super) const MEASURED_BYTES: usize = 4 << 20;
+/// It is also measured again once one part in this many of the room that was left has been allocated, or
+/// [`MEASURED_BYTES`] if that is more.
+const UNMEASURED_DIVISOR: usize = 8;
 /// The allocator may map this much for the smallest block.
 const SEGMENT_BYTES: usize = 32 << 20;
 /// How often a defragmentation is begun because of the waste, at most, in ns.
@@ -37,6 +40,8 @@ const PURGE_INTERVAL_NS: u64 = 10_000_000_000;
 /// See [`waste`]; and the used bytes when that was measured.
 static WASTE: AtomicUsize = AtomicUsize::new(0);
 static MEASURED_AT: AtomicUsize = AtomicUsize::new(0);
+/// The sum of [all allocations](allocated) above which that measurement is outdated.
+static OUTDATED_ABOVE: AtomicU64 = AtomicU64::new(u64::MAX);
 static NEXT_PURGE_NS: AtomicU64 = AtomicU64::new(0);
 static RESERVE: AtomicUsize = AtomicUsize::new(0);
 /// The used bytes above which memory is short.
@@ -46,6 +51,8 @@ static PRESSURE: CachePadded<AtomicU8> = CachePadded::new(AtomicU8::new(0));
 /// Its bits: see [`is_short`] and [`is_used_up`].
 const SHORT: u8 = 1;
 pub(super) const USED_UP: u8 = 2;
+/// The waste has to be measured before [`SHORT`] is believed. A burst of requests can fill the process between two ticks.
+const OUTDATED: u8 = 4;
 
 /// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
 pub(crate) fn size_reserve(maxmemory: usize) {
@@ -55,13 +62,13 @@ pub(crate) fn size_reserve(maxmemory: usize) {
         return;
     }
     let reserve = reserve_for(allowed(), maxmemory);
-    RESERVE.store(reserve, Relaxed);
+    let is_resized = RESERVE.swap(reserve, Relaxed) != reserve;
+    let has_changed = used().abs_diff(MEASURED_AT.load(Relaxed)) > MEASURED_BYTES || is_outdated();
     // An idle node measures nothing, unless it waits for the allocator to return memory.
-    if used().abs_diff(MEASURED_AT.load(Relaxed)) > MEASURED_BYTES || waste() > reserve / 4 {
+    if is_resized || has_changed || waste() > reserve / 4 {
         measure_waste();
     }
-    SHORT_ABOVE.store(allowed().saturating_sub(reserve.max(waste() + reserve / 2)), Relaxed);
-    note_used(used());
+    set_short_above();
     // The waste may be below the threshold of defragmentation, and would then keep a cache from reaching its `maxmemory`.
     let is_in_the_way = waste() > reserve / 2 && room(For::Data) < reserve / 2;
     let now_ns = crate::process::uptime_ns();
@@ -77,11 +84,28 @@ pub(super) fn waste() -> usize {
 }
 
 pub(super) fn measure_waste() {
-    let Some(footprint) = super::is_dedicated().then(crate::process::footprint).flatten() else { return };
-    let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
-    let allocated = used().saturating_sub(pledged());
-    WASTE.store(footprint.resident.max(unmappable).saturating_sub(allocated), Relaxed);
-    MEASURED_AT.store(used(), Relaxed);
+    if !super::is_dedicated() {
+        return;
+    }
+    if let Some(footprint) = crate::process::footprint() {
+        let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
+        let allocated = used().saturating_sub(pledged());
+        WASTE.store(footprint.resident.max(unmappable).saturating_sub(allocated), Relaxed);
+        MEASURED_AT.store(used(), Relaxed);
+    }
+    set_short_above();
+    let step = (room(For::Data) / UNMEASURED_DIVISOR).max(MEASURED_BYTES);
+    OUTDATED_ABOVE.store(allocated().saturating_add(step as u64), Relaxed);
+    note_pressure(OUTDATED, false);
+}
+
+fn is_outdated() -> bool {
+    PRESSURE.load(Relaxed) & OUTDATED != 0
+}
+
+fn set_short_above() {
+    SHORT_ABOVE.store(allowed().saturating_sub(reserve().max(waste() + reserve() / 2)), Relaxed);
+    note_used(used());
 }
 
 fn reserve_for(allowed: usize, maxmemory: usize) -> usize {
@@ -96,6 +120,14 @@ pub(super) fn note_used(bytes: usize) {
     note_pressure(SHORT, bytes > SHORT_ABOVE.load(Relaxed));
 }
 
+/// Notes the new sum of [all allocations](allocated). The allocator calls this, so it cannot measure itself.
+#[inline]
+pub(super) fn note_allocated(bytes: u64) {
+    if bytes > OUTDATED_ABOVE.load(Relaxed) {
+        note_pressure(OUTDATED, true);
+    }
+}
+
 #[inline]
 pub(super) fn note_pressure(bit: u8, is_on: bool) {
     match (PRESSURE.load(Relaxed) & bit != 0, is_on) {
@@ -108,7 +140,16 @@ pub(super) fn note_pressure(bit: u8, is_on: bool) {
 /// Whether memory [is short](is_short) or the budget [is used up](is_used_up).
 #[inline(always)]
 pub(crate) fn is_pressed() -> bool {
-    PRESSURE.load(Relaxed) != 0
+    PRESSURE.load(Relaxed) != 0 && has_pressure(SHORT | USED_UP)
+}
+
+/// Whether any of these `bits` is set, by a measurement that is not outdated.
+#[cold]
+fn has_pressure(bits: u8) -> bool {
+    if is_outdated() {
+        measure_waste();
+    }
+    PRESSURE.load(Relaxed) & bits != 0
 }
 
 /// Whether replies have used up the budget of requests.
@@ -120,7 +161,7 @@ pub(crate) fn is_used_up() -> bool {
 /// Whether the process has begun to use its reserve.
 #[inline(always)]
 pub(crate) fn is_short() -> bool {
-    PRESSURE.load(Relaxed) & SHORT != 0
+    PRESSURE.load(Relaxed) & (SHORT | OUTDATED) != 0 && has_pressure(SHORT)
 }
 
 /// Whether the process has used half of its reserve.
