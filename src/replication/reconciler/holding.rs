@@ -54,6 +54,9 @@ pub(super) struct Holding {
     pub(super) held: usize,
     /// The number of this node's copies, including those still being synced.
     pub(super) involved: usize,
+    /// The stand-ins that the map has taken away again, and that are still [kept](super::keeping). Quotas must not shrink
+    /// before they are dropped, or keys would be evicted for them.
+    kept_stand_ins: PartitionSet,
     /// How many copies the node should hold when all members are there.
     share: usize,
     /// How many partitions it should serve when all members are there.
@@ -72,13 +75,14 @@ pub(super) struct Holding {
 
 impl Holding {
     /// Recomputes the numbers of node `me` from `map`, and publishes them for eviction. `unreplicated` has a bit for
-    /// each database without replicas.
+    /// each database without replicas. `kept` has the partitions of which the node has a copy that is behind.
     pub(super) fn follow(
         &mut self,
         state: &State,
         map: &Metadata,
         me: NodeId,
         unreplicated: u64,
+        kept: &VecSet<u8>,
         now_ns: u64,
     ) {
         let is_limited = Scope::is_any_limited(state);
@@ -88,6 +92,10 @@ impl Holding {
             self.note_members(map, is_limited, now_ns);
             self.count(map, me);
         }
+        let is_stand_in = |number: &u8| self.when_complete.is_some_and(|usual| !usual.contains(*number));
+        let is_taken_away =
+            |number: &u8| map.partitions.get(usize::from(*number)).is_some_and(|it| !it.involves(me));
+        self.kept_stand_ins = kept.iter().copied().filter(is_stand_in).filter(is_taken_away).collect();
         self.returned = self.returned_copies(state);
         self.follow_limit(state, map, me, now_ns);
         let copies = &state.eviction.copies;
@@ -265,7 +273,7 @@ impl Holding {
         let for_share = for_larger_share(map, configured_quota, share, map.copies);
         let quota = configured_quota.saturating_add(for_share);
         // The number of copies that hold keys of this cache, and the allowance that applies even without extra copies.
-        let mut count = self.involved;
+        let mut count = self.involved + self.kept_stand_ins.iter().count();
         let mut least = for_share;
         if !is_replicated {
             // Only primaries have the keys of this cache, so count the partitions that are served here.
@@ -286,10 +294,9 @@ impl Holding {
         // The measured bytes are capped at one quota, which is all that they could have taken on another node.
         let mut measured = 0;
         if let Some(usual) = self.when_complete {
-            for (number, _) in map
-                .numbered()
-                .filter(|(number, assignment)| assignment.involves(me) && !usual.contains(*number))
-            {
+            for (number, _) in map.numbered().filter(|(number, assignment)| {
+                assignment.involves(me) && !usual.contains(*number) || self.kept_stand_ins.contains(*number)
+            }) {
                 measured += state.keyspace.enter_unless_scripted(number)?.counted_bytes(db) as u64;
             }
         }

@@ -77,7 +77,7 @@ impl Reconciler {
             let finished = std::mem::take(&mut self.finished);
             self.clear_oversized();
             self.review_kept(state, &map, now_ns);
-            self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
+            self.holding.follow(state, &map, self.me, self.unreplicated, &self.keeping.kept, now_ns);
             self.set_backlog_aside(state);
             let led = self.by_urgency(state, &map);
             for (_, number) in led.iter().copied() {

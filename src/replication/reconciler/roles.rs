@@ -27,7 +27,7 @@ impl Reconciler {
         self.reported
             .retain(|(partition, period, _)| map.partitions[usize::from(*partition)].period() == *period);
         // Parts of new copies are applied as soon as the map is published.
-        self.holding.follow(state, &map, self.me, self.unreplicated, now_ns);
+        self.holding.follow(state, &map, self.me, self.unreplicated, &self.keeping.kept, now_ns);
         state.cluster.publish(map);
         std::mem::take(&mut self.actions)
     }
