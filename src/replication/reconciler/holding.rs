@@ -10,6 +10,7 @@
 //! limits are published in `state/keyspace/evict/copies.rs`; `room.rs` gives up the copies that do not fit.
 
 use crate::cluster::capacity::{self, Capacity};
+use crate::cluster::homes::Homes;
 use crate::cluster::metadata::{Assignment, Metadata, NodeId, Settings};
 use crate::cluster::{absence, disks, plan, probation};
 use crate::config::id;
@@ -19,6 +20,7 @@ use crate::state::caches::{bit, members};
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::evict::copies::{self, Claim};
 use crate::state::keyspace::partition::PartitionSet;
+use std::cell::LazyCell;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The plan may give a node this many copies more than its share.
@@ -92,7 +94,12 @@ impl Holding {
             self.note_members(map, is_limited, now_ns);
             self.count(map, me);
         }
-        let is_stand_in = |number: &u8| self.when_complete.is_some_and(|usual| !usual.contains(*number));
+        // A node that returns after a rebuild finds the cluster complete without it, and its own copies are no stand-ins.
+        let homes = LazyCell::new(|| Homes::of(map));
+        let is_stand_in = |number: &u8| {
+            self.when_complete.is_some_and(|usual| !usual.contains(*number))
+                && !homes.get(*number).contains(&me)
+        };
         let is_taken_away =
             |number: &u8| map.partitions.get(usize::from(*number)).is_some_and(|it| !it.involves(me));
         self.kept_stand_ins = kept.iter().copied().filter(is_stand_in).filter(is_taken_away).collect();
