@@ -39,6 +39,18 @@ pub fn hash(key: &[u8]) -> u32 {
     SEED.hash(key)
 }
 
+/// The hash by which a table of hashbrown files `key`.
+#[inline]
+pub(crate) fn wide_hash(key: &[u8]) -> u64 {
+    spread(hash(key))
+}
+
+/// Widens a [`hash`] for hashbrown, which uses both ends of its 64 bits.
+#[inline]
+pub(super) fn spread(h: u32) -> u64 {
+    u64::from(h) << 32 | u64::from(h)
+}
+
 struct Seed {
     pad: u64,
     start: u64,

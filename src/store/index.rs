@@ -30,6 +30,7 @@ pub(crate) use schemas::Schemas;
 use super::budget::Budget;
 use super::defrag::{Mover, Position};
 use super::entry::Entry;
+use super::hasher::spread;
 use super::table::Keyed;
 use column::{Column, Replacement, push_tightly};
 use document::Content;
@@ -353,11 +354,6 @@ impl Index {
                 .zip(1..)
                 .all(|(column, nth)| at.part(nth, |cursor| column.defragment_postings(cursor, mover)))
     }
-}
-
-/// hashbrown uses both ends of a hash.
-fn spread(h: u32) -> u64 {
-    u64::from(h) << 32 | u64::from(h)
 }
 
 fn has_key(documents: &[Option<Document>], number: u32, key: &[u8]) -> bool {

@@ -10,8 +10,8 @@ use crate::cluster::metadata::NodeId;
 use crate::state::State;
 use crate::state::keyspace::partition::partition_of;
 use crate::state::sync::event_count::EventCount;
-use hashbrown::HashSet;
 use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -54,7 +54,7 @@ struct Inbox {
     /// Tracks the prefixes of its clients.
     listener: Option<Arc<Tracker>>,
     /// The connections of this node to which its clients redirect their invalidations.
-    redirected: HashSet<u64>,
+    redirected: BTreeSet<u64>,
 }
 
 impl Neighbour {

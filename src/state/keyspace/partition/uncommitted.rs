@@ -16,7 +16,7 @@ use crate::state::transaction::{Claim, Event, PartitionChange, StoredChange, Tra
 use crate::state::{State, unix_ms};
 use crate::store::db::Db;
 use crate::store::entry::{Entry, Payload};
-use crate::store::hasher::hash;
+use crate::store::hasher::{hash, wide_hash};
 use crate::store::table::Keyed;
 use crate::store::undo::Part;
 use crate::store::value::Object;
@@ -86,7 +86,7 @@ impl Uncommitted {
     /// Whether the log restores `key` whatever happens to it.
     pub(crate) fn has_saved(&self, db: usize, key: &[u8]) -> bool {
         !self.saved.is_empty()
-            && self.saved.find(spread(key), |at| self.log[*at].key() == Some((db, key))).is_some()
+            && self.saved.find(wide_hash(key), |at| self.log[*at].key() == Some((db, key))).is_some()
     }
 
     /// Saves what `key` was before its first change: `entry`, or nothing. Gives the entry back if that is known.
@@ -94,8 +94,8 @@ impl Uncommitted {
         if self.has_saved(db, key) {
             return entry;
         }
-        let rehash = |at: &usize| self.log[*at].key().map_or(0, |(_, key)| spread(key));
-        self.saved.insert_unique(spread(key), self.log.len(), rehash);
+        let rehash = |at: &usize| self.log[*at].key().map_or(0, |(_, key)| wide_hash(key));
+        self.saved.insert_unique(wide_hash(key), self.log.len(), rehash);
         self.log.push(entry.map_or_else(|| Undo::Absent((db, key.into())), |entry| Undo::Entry(db, entry)));
         None
     }
@@ -125,7 +125,7 @@ impl Uncommitted {
     /// Saves that the object of the stand-in `old` of database `db` has just been stored under the key `to`.
     pub(crate) fn save_move(&mut self, db: usize, old: Entry, to: (usize, &[u8])) {
         // The object must be restored before it moves back, so its changes under the new key have to be saved.
-        if let Ok(found) = self.saved.find_entry(spread(to.1), |at| self.log[*at].key() == Some(to)) {
+        if let Ok(found) = self.saved.find_entry(wide_hash(to.1), |at| self.log[*at].key() == Some(to)) {
             found.remove();
         }
         self.log.push(Undo::Moved(db, old, (to.0, to.1.into())));
@@ -221,11 +221,6 @@ impl Uncommitted {
     pub(crate) fn effect_bytes(&self) -> usize {
         self.effects.len()
     }
-}
-
-/// The hash of `key` in all 64 bits.
-fn spread(key: &[u8]) -> u64 {
-    u64::from(hash(key)) * 0x1_0000_0001
 }
 
 impl Undo {

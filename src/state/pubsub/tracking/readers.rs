@@ -3,20 +3,23 @@
 //! Invariant: each key has a reader.
 
 use super::Reader;
-use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
-use std::hash::BuildHasher;
+use crate::store::hasher::wide_hash;
+use foldhash::fast::FixedState;
+use hashbrown::{HashSet, HashTable};
 
 /// A table or set is shrunk once it has room for so many times its contents.
 const SPARSE_FACTOR: usize = 4;
 
-type TrackedKey = (Box<[u8]>, HashSet<Reader>);
+/// The order of keys and readers decides who is told first. So no table has a random seed of its own, or a simulation could not be
+/// repeated.
+type Readers = HashSet<Reader, FixedState>;
+type TrackedKey = (Box<[u8]>, Readers);
 
 /// Changed only through `Tracking::edit`, which counts the keys and items of all partitions.
 #[derive(Default)]
 pub(crate) struct ReaderTable {
     /// Not a map, as a sweep must be able to pause at a bucket: one partition may have all keys.
     keys: HashTable<TrackedKey>,
-    hasher: DefaultHashBuilder,
     items: usize,
 }
 
@@ -47,7 +50,7 @@ impl ReaderTable {
     }
 
     pub(super) fn contains(&self, key: &[u8], reader: Reader) -> bool {
-        let found = self.keys.find(self.hasher.hash_one(key), |(other, _)| **other == *key);
+        let found = self.keys.find(wide_hash(key), |(other, _)| **other == *key);
         found.is_some_and(|(_, readers)| readers.contains(&reader))
     }
 
@@ -57,18 +60,18 @@ impl ReaderTable {
     }
 
     pub(super) fn insert(&mut self, key: &[u8], reader: Reader) {
-        let hash = |key: &[u8]| self.hasher.hash_one(key);
-        let entry = self.keys.entry(hash(key), |(other, _)| **other == *key, |(other, _)| hash(other));
-        let (_, readers) = entry.or_insert_with(|| (key.into(), HashSet::new())).into_mut();
+        let entry =
+            self.keys.entry(wide_hash(key), |(other, _)| **other == *key, |(other, _)| wide_hash(other));
+        let (_, readers) = entry.or_insert_with(|| (key.into(), Readers::default())).into_mut();
         self.items += usize::from(readers.insert(reader));
     }
 
     /// Removes `key`, and returns its readers.
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<HashSet<Reader>> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Readers> {
         if self.keys.is_empty() {
             return None;
         }
-        let entry = self.keys.find_entry(self.hasher.hash_one(key), |(other, _)| **other == *key).ok()?;
+        let entry = self.keys.find_entry(wide_hash(key), |(other, _)| **other == *key).ok()?;
         let ((_, readers), _) = entry.remove();
         debug_assert!(!readers.is_empty(), "a key without a reader");
         self.items -= readers.len();
@@ -77,7 +80,7 @@ impl ReaderTable {
 
     /// Removes the reads of `key` by `owner`; false if there are none.
     pub(super) fn remove_owner(&mut self, key: &[u8], owner: Reader) -> bool {
-        let found = self.keys.find_entry(self.hasher.hash_one(key), |(other, _)| **other == *key);
+        let found = self.keys.find_entry(wide_hash(key), |(other, _)| **other == *key);
         let Ok(mut entry) = found else { return false };
         let (_, readers) = entry.get_mut();
         let removed = readers.extract_if(|reader| reader.owner() == owner).count();
@@ -99,7 +102,7 @@ impl ReaderTable {
         mut note_uncached: impl FnMut(&[u8]),
     ) -> Option<usize> {
         let has_client =
-            |readers: &HashSet<Reader>| readers.iter().any(|reader| matches!(reader, Reader::Client(..)));
+            |readers: &Readers| readers.iter().any(|reader| matches!(reader, Reader::Client(..)));
         for bucket in first..self.keys.num_buckets() {
             if self.keys.is_empty() {
                 break;
@@ -135,7 +138,7 @@ impl ReaderTable {
         if self.keys.num_buckets() > SPARSE_FACTOR * self.keys.len()
             && (self.keys.is_empty() || !crate::memory::is_short())
         {
-            self.keys.shrink_to_fit(|(key, _)| self.hasher.hash_one(&**key));
+            self.keys.shrink_to_fit(|(key, _)| wide_hash(key));
         }
     }
 }

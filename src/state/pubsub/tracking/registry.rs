@@ -2,13 +2,14 @@
 
 use super::prefixes::Prefixes;
 use super::{Mode, Reader, Tracker};
+use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Registry {
     /// By owner and by whether they broadcast: another node may have one of either kind.
-    trackers: HashMap<(Reader, bool), Arc<Tracker>>,
+    trackers: HashMap<(Reader, bool), Arc<Tracker>, FixedState>,
     prefixes: Prefixes,
 }
 
