@@ -74,8 +74,10 @@ mod tests {
         assert!(machine_memory() > resident());
         assert!(allowed_memory().expect("readable") > resident());
         assert!(system().starts_with("Linux "));
-        let (_, of_thread) = cpu_times(CpuOf::Thread);
-        assert!(cpu_times(CpuOf::Process).1 >= of_thread);
+        // The kernel only estimates the parts of user and system, for each of the two anew.
+        let [of_thread, of_process] =
+            [CpuOf::Thread, CpuOf::Process].map(cpu_times).map(|(system, user)| system + user);
+        assert!(of_process >= of_thread);
         assert!(raise_descriptor_limit(16) >= 16);
     }
 
