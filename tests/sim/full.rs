@@ -60,15 +60,20 @@ impl Memory {
     }
 }
 
-/// Has a process evict as its housekeeping would. What it asks of other nodes happens at once, if they can be reached.
+/// Has a process evict as its housekeeping would.
 pub fn evict_regularly(w: &mut World, at: usize) {
-    w.on_node(at, 100 * MS, move |w| {
+    evict_every(w, at, 100 * MS);
+}
+
+/// What the process asks of other nodes happens at once, if they can be reached.
+fn evict_every(w: &mut World, at: usize, interval_ns: u64) {
+    w.on_node(at, interval_ns, move |w| {
         let states: Vec<_> = w.nodes.iter().map(|node| Arc::clone(&node.state)).collect();
         let runs = |to: &usize| network::reaches(w, at, *to) && w.nodes[*to].paused_until <= w.now;
         simulated::evict(&states[at], |node| {
             Some(consensus::place(node)).filter(runs).map(|to| &*states[to])
         });
-        evict_regularly(w, at);
+        evict_every(w, at, interval_ns);
     });
 }
 
@@ -91,6 +96,12 @@ fn filled(seed: u64, nodes: usize, memory: Memory, trace: Rc<RefCell<Trace>>) ->
     }
     w.run_ms(500);
     w
+}
+
+/// The memory that the fullest node of such a cluster uses.
+fn needed_bytes(seed: u64, nodes: usize, policy: &'static str) -> usize {
+    let unlimited = filled(seed, nodes, Memory { bytes: 0, policy, is_quota: false }, Rc::default());
+    unlimited.nodes.iter().map(|node| simulated::memory(&node.state)).max().expect("there are nodes")
 }
 
 pub fn keys(w: &World) -> usize {
@@ -123,12 +134,10 @@ fn take_away(w: &mut World, at: usize) {
 fn play(seed: u64, trace: Rc<RefCell<Trace>>) {
     let (policy, round) = (POLICIES[seed as usize % POLICIES.len()], seed / POLICIES.len() as u64);
     let (nodes, is_quota) = (3 + usize::from(round % 4 >= 2), (seed + round) % 2 == 1);
-    let unlimited = filled(seed, nodes, Memory { bytes: 0, policy, is_quota: false }, Rc::default());
-    let used =
-        unlimited.nodes.iter().map(|node| simulated::memory(&node.state)).max().expect("there are nodes");
     // With some free memory, a part of the missing copies is made.
     let percent = if seed.is_multiple_of(5) { 135 } else { 101 };
-    let mut w = filled(seed, nodes, Memory { bytes: used * percent / 100, policy, is_quota }, trace);
+    let bytes = needed_bytes(seed, nodes, policy) * percent / 100;
+    let mut w = filled(seed, nodes, Memory { bytes, policy, is_quota }, trace);
     w.note(|| format!("{:?}", w.setting.memory));
     for _ in 0..ABSENCES {
         assert_eq!(keys(&w), PARTITIONS * KEYS_PER_PARTITION, "keys are evicted");
@@ -157,4 +166,37 @@ fn full_caches_keep_their_keys_while_a_node_is_away() {
         let outcome = catch_unwind(AssertUnwindSafe(|| play(seed, Rc::clone(&trace))));
         assert!(outcome.is_ok(), "{}SHOAL_SIM_SEED={seed}", trace.borrow().tail());
     }
+}
+
+/// The return cancels the copies that stand in for the node. Those that are whole still take memory for a while.
+#[test]
+fn a_full_quota_keeps_its_keys_if_a_node_returns_during_the_rebuild() {
+    const POLICY: &str = "allkeys-lru";
+    let mut cancelled = 0;
+    for seed in crate::seeds(4) {
+        let nodes = 3 + seed as usize % 2;
+        let bytes = needed_bytes(seed, nodes, POLICY) * 101 / 100;
+        for returns_after_ms in (0..300).step_by(20) {
+            let mut w = filled(seed, nodes, Memory { bytes, policy: POLICY, is_quota: true }, Rc::default());
+            let at = w.rng.usize(..nodes);
+            w.set_paused(at, true);
+            let joining =
+                |w: &World| w.group.last().partitions.iter().map(|it| it.joining.len()).sum::<usize>();
+            let until = w.now + SETTLES_MS * MS;
+            while joining(&w) == 0 {
+                assert!(w.now < until, "no rebuild begins");
+                w.run_ms(1);
+            }
+            w.run_ms(returns_after_ms);
+            cancelled += joining(&w);
+            w.set_paused(at, false);
+            // As under steady writes, each of which looks at the quota.
+            (0..nodes).for_each(|node| evict_every(&mut w, node, MS));
+            settle(&mut w, EVICT_DELAY_MS / 2);
+            w.run_ms(500);
+            let case = format!("SHOAL_SIM_SEED={seed}, after {returns_after_ms} ms");
+            assert_eq!(keys(&w), PARTITIONS * KEYS_PER_PARTITION, "keys are evicted: {case}");
+        }
+    }
+    assert!(cancelled > 0, "the node never returns during a rebuild");
 }

@@ -20,7 +20,6 @@ use crate::state::caches::{bit, members};
 use crate::state::keyspace::evict::Scope;
 use crate::state::keyspace::evict::copies::{self, Claim};
 use crate::state::keyspace::partition::PartitionSet;
-use std::cell::LazyCell;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The plan may give a node this many copies more than its share.
@@ -56,6 +55,8 @@ pub(super) struct Holding {
     pub(super) held: usize,
     /// The number of this node's copies, including those still being synced.
     pub(super) involved: usize,
+    /// See [`Holding::foreign_partitions`].
+    foreign: PartitionSet,
     /// The stand-ins that the map has taken away again, and that are still [kept](super::keeping). Quotas must not shrink
     /// before they are dropped, or keys would be evicted for them.
     kept_stand_ins: PartitionSet,
@@ -94,15 +95,7 @@ impl Holding {
             self.note_members(map, is_limited, now_ns);
             self.count(map, me);
         }
-        // A node that returns after a rebuild finds the cluster complete without it, and its own copies are no stand-ins.
-        let homes = LazyCell::new(|| Homes::of(map));
-        let is_stand_in = |number: &u8| {
-            self.when_complete.is_some_and(|usual| !usual.contains(*number))
-                && !homes.get(*number).contains(&me)
-        };
-        let is_taken_away =
-            |number: &u8| map.partitions.get(usize::from(*number)).is_some_and(|it| !it.involves(me));
-        self.kept_stand_ins = kept.iter().copied().filter(is_stand_in).filter(is_taken_away).collect();
+        self.kept_stand_ins = kept.iter().copied().filter(|number| self.foreign.contains(*number)).collect();
         self.returned = self.returned_copies(state);
         self.follow_limit(state, map, me, now_ns);
         let copies = &state.eviction.copies;
@@ -178,6 +171,7 @@ impl Holding {
         if writers == holders && map.partitions.iter().all(is_complete) {
             self.when_complete = Some(in_sync);
         }
+        self.foreign = self.foreign_partitions(map, me);
         if self.is_at_rest && !self.avoids_eviction {
             self.when_at_rest = Some(self.held);
         }
@@ -211,6 +205,18 @@ impl Holding {
                 && writers.contains(&assignment.in_sync[0])
         };
         self.sheddable = map.numbered().filter(may_go).map(|(number, _)| number).collect();
+    }
+
+    /// The partitions of which node `me` can have a copy only as a stand-in that `map` has taken away again.
+    fn foreign_partitions(&self, map: &Metadata, me: NodeId) -> PartitionSet {
+        let Some(usual) = self.when_complete else { return PartitionSet::default() };
+        // A node that returns after a rebuild finds the cluster complete without it. Only the homes show its own copies.
+        let homes = Homes::of(map);
+        let is_own = |number: u8| usual.contains(number) || homes.get(number).contains(&me);
+        map.numbered()
+            .filter(|(number, assignment)| !assignment.involves(me) && !is_own(*number))
+            .map(|(number, _)| number)
+            .collect()
     }
 
     /// Whether the node held its copy of `partition` when the cluster was last complete, so that it is no stand-in.
