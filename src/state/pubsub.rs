@@ -161,6 +161,7 @@ impl PubSub {
                 self.patterns.write().entry(name.into()).or_insert((reading, Vec::new())).1.push(client);
             }
         }
+        // In this order, so that `note_interest` finds each new subscription that it has counted among the changes.
         self.changed.lock().push((kind, name.into()));
         self.count.fetch_add(1, Ordering::Release);
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
@@ -178,6 +179,8 @@ impl PubSub {
 
     /// Removes a subscription of `client`.
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+        // First of all, as `note_interest` relies on a counted subscription being in its table.
+        self.count.fetch_sub(1, Ordering::Relaxed);
         let leave = |receivers: &mut Receivers| {
             receivers.retain(|other| !Arc::ptr_eq(other, client));
             receivers.is_empty()
@@ -198,7 +201,6 @@ impl PubSub {
             }
         }
         self.of_cache_ports.fetch_sub(usize::from(client.first_db() != 0), Ordering::Relaxed);
-        self.count.fetch_sub(1, Ordering::Relaxed);
         self.of_sentinels.fetch_sub(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
         self.changed.lock().push((kind, name.into()));
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);

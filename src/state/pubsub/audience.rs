@@ -382,8 +382,7 @@ impl State {
             return None;
         }
         for node in self.audience.neighbours.read().iter() {
-            if self.awaits(node) && !(node.outbox.is_open() && node.is_current(self) && !node.awaits_fence())
-            {
+            if self.awaits(node) && !node.has_answered_all(self) {
                 return None;
             }
             arrivals.add(&node.outbox, node.interest.load(Ordering::Acquire));

@@ -115,6 +115,11 @@ impl Neighbour {
         self.echoed_fence.load(Ordering::Acquire) < self.fences.load(Ordering::Acquire)
     }
 
+    /// Whether its outbox is open, and it has answered the last probe and the last fence.
+    pub(super) fn has_answered_all(&self, state: &State) -> bool {
+        self.outbox.is_open() && self.is_current(state) && !self.awaits_fence()
+    }
+
     /// The open link of this `opener`.
     fn link_of(&self, opener: Opener) -> Option<Sender> {
         self.links.lock()[opener as usize].clone().filter(|sender| sender.closed().is_none())
