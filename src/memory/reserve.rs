@@ -67,8 +67,9 @@ pub(crate) fn size_reserve(maxmemory: usize) {
     // An idle node measures nothing, unless it waits for the allocator to return memory.
     if is_resized || has_changed || waste() > reserve / 4 {
         measure_waste();
+    } else {
+        set_short_above();
     }
-    set_short_above();
     // The waste may be below the threshold of defragmentation, and would then keep a cache from reaching its `maxmemory`.
     let is_in_the_way = waste() > reserve / 2 && room(For::Data) < reserve / 2;
     let now_ns = crate::process::uptime_ns();
@@ -89,8 +90,8 @@ pub(super) fn measure_waste() {
     }
     if let Some(footprint) = crate::process::footprint() {
         let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
-        let allocated = used().saturating_sub(pledged());
-        WASTE.store(footprint.resident.max(unmappable).saturating_sub(allocated), Relaxed);
+        let in_use = used().saturating_sub(pledged());
+        WASTE.store(footprint.resident.max(unmappable).saturating_sub(in_use), Relaxed);
         MEASURED_AT.store(used(), Relaxed);
     }
     set_short_above();
