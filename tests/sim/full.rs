@@ -168,35 +168,42 @@ fn full_caches_keep_their_keys_while_a_node_is_away() {
     }
 }
 
+/// Returns a paused node so long after its rebuild has begun. True if a copy that stands in for it was then whole, but not in sync.
+fn return_during_rebuild(w: &mut World, after_ms: u64) -> bool {
+    let at = w.rng.usize(..w.nodes.len());
+    w.set_paused(at, true);
+    let until = w.now + SETTLES_MS * MS;
+    while w.group.last().partitions.iter().all(|assignment| assignment.joining.is_empty()) {
+        assert!(w.now < until, "no rebuild begins");
+        w.run_ms(1);
+    }
+    w.run_ms(after_ms);
+    let is_whole =
+        |number, node| checks::contents(w, consensus::place(node), number).1.len() == KEYS_PER_PARTITION;
+    let has_whole_copy =
+        w.group.last().numbered().any(|(number, a)| a.joining.iter().any(|node| is_whole(number, *node)));
+    w.set_paused(at, false);
+    // As under steady writes, each of which looks at the quota.
+    (0..w.nodes.len()).for_each(|node| evict_every(w, node, MS));
+    settle(w, EVICT_DELAY_MS / 2);
+    w.run_ms(500);
+    assert_eq!(keys(w), PARTITIONS * KEYS_PER_PARTITION, "keys are evicted");
+    has_whole_copy
+}
+
 /// The return cancels the copies that stand in for the node. Those that are whole still take memory for a while.
 #[test]
 fn a_full_quota_keeps_its_keys_if_a_node_returns_during_the_rebuild() {
-    const POLICY: &str = "allkeys-lru";
-    let mut cancelled = 0;
+    let (policy, mut has_met_whole_copy) = ("allkeys-lru", false);
     for seed in crate::seeds(4) {
         let nodes = 3 + seed as usize % 2;
-        let bytes = needed_bytes(seed, nodes, POLICY) * 101 / 100;
-        for returns_after_ms in (0..300).step_by(20) {
-            let mut w = filled(seed, nodes, Memory { bytes, policy: POLICY, is_quota: true }, Rc::default());
-            let at = w.rng.usize(..nodes);
-            w.set_paused(at, true);
-            let joining =
-                |w: &World| w.group.last().partitions.iter().map(|it| it.joining.len()).sum::<usize>();
-            let until = w.now + SETTLES_MS * MS;
-            while joining(&w) == 0 {
-                assert!(w.now < until, "no rebuild begins");
-                w.run_ms(1);
-            }
-            w.run_ms(returns_after_ms);
-            cancelled += joining(&w);
-            w.set_paused(at, false);
-            // As under steady writes, each of which looks at the quota.
-            (0..nodes).for_each(|node| evict_every(&mut w, node, MS));
-            settle(&mut w, EVICT_DELAY_MS / 2);
-            w.run_ms(500);
-            let case = format!("SHOAL_SIM_SEED={seed}, after {returns_after_ms} ms");
-            assert_eq!(keys(&w), PARTITIONS * KEYS_PER_PARTITION, "keys are evicted: {case}");
+        let memory = Memory { bytes: needed_bytes(seed, nodes, policy) * 101 / 100, policy, is_quota: true };
+        for after_ms in (0..300).step_by(20) {
+            let mut w = filled(seed, nodes, memory, Rc::default());
+            let outcome = catch_unwind(AssertUnwindSafe(|| return_during_rebuild(&mut w, after_ms)));
+            has_met_whole_copy |=
+                outcome.unwrap_or_else(|_| panic!("after {after_ms} ms, SHOAL_SIM_SEED={seed}"));
         }
     }
-    assert!(cancelled > 0, "the node never returns during a rebuild");
+    assert!(has_met_whole_copy, "the node never returns while a new copy is whole");
 }
