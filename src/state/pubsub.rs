@@ -52,6 +52,7 @@ pub enum Kind {
 }
 
 type Receivers = Vec<Arc<ClientShared>>;
+type Names = Vec<(Kind, Box<[u8]>)>;
 type OfPattern = (Reading, Receivers);
 
 /// The subscriptions of a node.
@@ -68,8 +69,9 @@ pub struct PubSub {
     of_cache_ports: AtomicUsize,
     /// The same for `sentinel-port`. These receive no published messages.
     of_sentinels: AtomicUsize,
-    /// The names whose subscribers have changed since [`PubSub::take_changed`].
-    changed: Mutex<Vec<(Kind, Box<[u8]>)>>,
+    /// The names whose subscribers have changed since [`PubSub::take_changed`]. It is locked throughout a change, so that it
+    /// agrees with the counts.
+    changed: Mutex<Names>,
     /// Locked while a message is sent, by channel: all receivers get the messages of a channel in the same order.
     sending: [Mutex<()>; 32],
 }
@@ -150,6 +152,7 @@ fn message<'a>(words: &'a [&'a [u8]]) -> Message<'a> {
 impl PubSub {
     /// Subscribes `client`, which must not have this subscription yet.
     pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+        let mut changed = self.changed.lock();
         self.of_cache_ports.fetch_add(usize::from(client.first_db() != 0), Ordering::Relaxed);
         self.of_sentinels.fetch_add(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
         let client = Arc::clone(client);
@@ -161,9 +164,8 @@ impl PubSub {
                 self.patterns.write().entry(name.into()).or_insert((reading, Vec::new())).1.push(client);
             }
         }
-        // In this order, so that `note_interest` finds each new subscription that it has counted among the changes.
-        self.changed.lock().push((kind, name.into()));
-        self.count.fetch_add(1, Ordering::Release);
+        changed.push((kind, name.into()));
+        self.count.fetch_add(1, Ordering::Relaxed);
         self.for_events.fetch_add(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
@@ -179,8 +181,7 @@ impl PubSub {
 
     /// Removes a subscription of `client`.
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
-        // First of all, as `note_interest` relies on a counted subscription being in its table.
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        let mut changed = self.changed.lock();
         let leave = |receivers: &mut Receivers| {
             receivers.retain(|other| !Arc::ptr_eq(other, client));
             receivers.is_empty()
@@ -201,14 +202,18 @@ impl PubSub {
             }
         }
         self.of_cache_ports.fetch_sub(usize::from(client.first_db() != 0), Ordering::Relaxed);
+        self.count.fetch_sub(1, Ordering::Relaxed);
         self.of_sentinels.fetch_sub(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
-        self.changed.lock().push((kind, name.into()));
+        changed.push((kind, name.into()));
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
-    /// Takes the names whose subscribers have changed.
-    fn take_changed(&self) -> Vec<(Kind, Box<[u8]>)> {
-        std::mem::take(&mut self.changed.lock())
+    /// Takes the names whose subscribers have changed. The flag is true if some subscription that receives published messages
+    /// is surely older than these changes.
+    fn take_changed(&self) -> (Names, bool) {
+        let mut changed = self.changed.lock();
+        let has_older = self.ordinary_len() > changed.len();
+        (std::mem::take(&mut changed), has_older)
     }
 
     /// Whether any subscription may receive keyspace events.
@@ -365,7 +370,7 @@ impl PubSub {
 
     /// The number of subscriptions, apart from those of Sentinel's clients, of which other nodes are not told.
     fn ordinary_len(&self) -> usize {
-        self.count.load(Ordering::Acquire).saturating_sub(self.of_sentinels.load(Ordering::Relaxed))
+        self.count.load(Ordering::Relaxed).saturating_sub(self.of_sentinels.load(Ordering::Relaxed))
     }
 
     /// Whether there are no subscriptions.

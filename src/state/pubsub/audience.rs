@@ -312,20 +312,18 @@ impl State {
     pub(crate) fn note_interest(&self) {
         let mut known = self.audience.prefixes.lock();
         let (nodes, mut batch) = (self.audience.reachable_members(), Subscriptions::default());
-        // In this order: a subscription is among the changes before it is counted.
-        let (subscriptions, changed) = (self.pubsub.ordinary_len(), self.pubsub.take_changed());
+        let (changed, has_older) = self.pubsub.take_changed();
         if nodes.is_empty() {
             return;
         }
-        // With more subscriptions than changes, they know one already.
-        let (may_know_none, mut tells_any) = (subscriptions <= changed.len(), false);
+        let mut tells_any = false;
         for (kind, name) in changed {
             let count = self.pubsub.listeners(kind, &name);
             tells_any |= count > 0;
             batch.add(&nodes, kind, &name, count);
         }
         batch.send(&nodes);
-        if may_know_none && tells_any {
+        if tells_any && !has_older {
             nodes.iter().for_each(|node| node.send_fence());
         }
         let prefixes = self.tracking.own_prefixes();
