@@ -194,16 +194,22 @@ fn return_during_rebuild(w: &mut World, after_ms: u64) -> bool {
 /// The return cancels the copies that stand in for the node. Those that are whole still take memory for a while.
 #[test]
 fn a_full_quota_keeps_its_keys_if_a_node_returns_during_the_rebuild() {
+    const SEEDS: u64 = 4;
     let (policy, mut has_met_whole_copy) = ("allkeys-lru", false);
-    for seed in crate::seeds(4) {
+    for seed in crate::seeds(SEEDS) {
         let nodes = 3 + seed as usize % 2;
         let memory = Memory { bytes: needed_bytes(seed, nodes, policy) * 101 / 100, policy, is_quota: true };
         for after_ms in (0..300).step_by(20) {
-            let mut w = filled(seed, nodes, memory, Rc::default());
+            let trace = Rc::new(RefCell::new(Trace::default()));
+            let mut w = filled(seed, nodes, memory, Rc::clone(&trace));
             let outcome = catch_unwind(AssertUnwindSafe(|| return_during_rebuild(&mut w, after_ms)));
-            has_met_whole_copy |=
-                outcome.unwrap_or_else(|_| panic!("after {after_ms} ms, SHOAL_SIM_SEED={seed}"));
+            has_met_whole_copy |= outcome.unwrap_or_else(|_| {
+                panic!("{}after {after_ms} ms, SHOAL_SIM_SEED={seed}", trace.borrow().tail())
+            });
         }
     }
-    assert!(has_met_whole_copy, "the node never returns while a new copy is whole");
+    assert!(
+        has_met_whole_copy || !crate::has_default_seeds(SEEDS),
+        "the node never returns while a new copy is whole"
+    );
 }

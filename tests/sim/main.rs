@@ -330,10 +330,15 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
     first..first + number("SHOAL_SIM_SEEDS").unwrap_or(count)
 }
 
+/// Whether the [`seeds`] include the usual `count`. Other seeds need not reach every case.
+fn has_default_seeds(count: u64) -> bool {
+    let seeds = seeds(count);
+    seeds.start <= 1 && seeds.end > count
+}
+
 /// Runs the [`seeds`] on two threads, and returns the sum of their results.
 fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
-    let seeds = seeds(count);
-    let has_default_seeds = seeds.start <= 1 && seeds.end > count;
+    let (seeds, has_default_seeds) = (seeds(count), has_default_seeds(count));
     let (first, count) = (seeds.start, seeds.end - seeds.start);
     let next = AtomicU64::new(first);
     let total = std::sync::Mutex::new(Report::default());
