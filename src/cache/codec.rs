@@ -22,7 +22,7 @@ pub struct Auto;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Auto {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        readable_json::<V>(self, value::to_bytes(value)?)
+        Ok(value::to_bytes(value)?)
     }
 
     #[inline]
@@ -37,7 +37,7 @@ pub struct Json;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Json {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        readable_json::<V>(self, serde_json::to_vec(value)?)
+        Ok(value::nulls::check(value, serde_json::to_vec(value)?)?)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {
@@ -69,9 +69,4 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Postcard {
 fn readable<V>(codec: &impl Codec<V>, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
     codec.decode(&bytes).map_err(|why| format!("it could not be read back: {why}"))?;
     Ok(bytes)
-}
-
-/// [`readable`] where JSON needs it: it writes NaN and infinity as `null`.
-fn readable_json<V>(codec: &impl Codec<V>, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
-    if memchr::memmem::find(&bytes, b"null").is_some() { readable(codec, bytes) } else { Ok(bytes) }
 }

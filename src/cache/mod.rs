@@ -44,8 +44,8 @@
 //! languages see `hello`, `42` and `{"items":["tea"]}`, and any value can be read as `Vec<u8>`. A string is quoted only if its type could
 //! otherwise return as something else, such as an untagged enum that holds `"1"`.
 //!
-//! The limits of JSON apply: keys of maps are strings or numbers, and NaN and infinity become `null`, so a typed handle refuses them
-//! outside an `Option`. Another [`Codec`] avoids these limits.
+//! The limits of JSON apply: keys of maps are strings or numbers, and a write fails if its value has NaN, infinity or `Some(None)`,
+//! which would become `null`. Another [`Codec`] avoids these limits.
 //!
 //! # Cancellation
 //!

@@ -5,6 +5,7 @@
 //! wrote for most types, and a writer falls back to JSON where raw bytes could be mistaken for it. The name of the type only tells
 //! when that mistake cannot happen ([`Kind`]).
 
+pub(super) mod nulls;
 mod read;
 mod write;
 
@@ -108,7 +109,7 @@ pub(super) fn to_bytes<T: Serialize + ?Sized>(value: &T) -> serde_json::Result<V
     let mut raw = Vec::new();
     match value.serialize(write::Raw::of::<T>(&mut raw)) {
         Ok(()) => Ok(raw),
-        Err(_) => serde_json::to_vec(value),
+        Err(_) => nulls::check(value, serde_json::to_vec(value)?),
     }
 }
 

@@ -30,7 +30,4 @@ internal static partial class Log
 
     [LoggerMessage(7, LogLevel.Warning, "A loader took longer than MaximumLoadWait, so its result may not be cached")]
     public static partial void SlowLoader(this ILogger logger);
-
-    [LoggerMessage(8, LogLevel.Warning, "A {Type} is read back from JSON with other values. Give it a [JsonConstructor], or a serializer of its own")]
-    public static partial void ChangedByJson(this ILogger logger, Type type);
 }

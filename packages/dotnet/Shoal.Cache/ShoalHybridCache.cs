@@ -27,7 +27,7 @@ public sealed class ShoalHybridCache : HybridCache, IDisposable
         _defaultFlags = _options.DefaultEntryOptions?.Flags ?? None;
         _near = new(_options.KeyPrefix, _options.NearCacheBytes);
         _client = new(_options, _near, logger);
-        _store = new(_options, _client, _near, new(services, _options.Json, logger), logger);
+        _store = new(_options, _client, _near, new(services, _options.Json), logger);
         LocalClock.Subscribe(OnClockAdvanced);
     }
 

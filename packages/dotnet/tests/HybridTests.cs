@@ -4,9 +4,23 @@ using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
 using System.Text.Json.Nodes;
-using Microsoft.Extensions.Logging;
+using System.Text.Json.Serialization;
 
 namespace Shoal.Cache.Tests;
+
+internal record Animal(string Name);
+
+internal sealed record Dog(string Name, int Tricks) : Animal(Name);
+
+[JsonDerivedType(typeof(Circle), "circle")]
+internal record Shape;
+
+internal sealed record Circle(int Radius) : Shape;
+
+internal sealed record Timed(int Id)
+{
+    public long Age => System.Diagnostics.Stopwatch.GetTimestamp() - Id;
+}
 
 internal sealed record Order(int Id, List<string> Lines);
 
@@ -116,15 +130,21 @@ internal static class HybridTests
         That(await f.Hybrid().Load("document", new Document(["net"])) is { Label: "text" } document && document.Index.Contains("NET"));
     }
 
-    public static async Task ATypeThatJsonChangesIsNamed(Fixture f)
+    public static async Task AValueThatWouldChangeIsRefused(Fixture f)
     {
-        var warnings = new Warnings();
-        using var services = new ServiceCollection().AddSingleton<ILoggerFactory>(warnings).BuildServiceProvider();
-        using var cache = new ShoalHybridCache(new() { Nodes = f.Url(0), KeyPrefix = f.Prefix }, services);
-        await cache.SetAsync("price", Price.Of(1));
-        foreach (var number in new[] { 0, 42, 43 })
-            Equal(number, (await cache.Load($"k{number}", new Opaque(number))).Number);
-        That(warnings.Lines.Where(line => line.Contains("JSON")).ToArray() is [var only] && only.Contains(nameof(Opaque)));
+        var cache = f.Hybrid();
+        for (var i = 0; i < 20; i++)
+            await cache.SetAsync("zero", new Opaque(0));
+        await Fails<NotSupportedException>(nameof(Opaque), () => cache.Load("k", new Opaque(42)));
+        await Fails<NotSupportedException>("other values", () => cache.Load("k", new Stack<int>([1, 2])));
+        await Fails<NotSupportedException>(nameof(Dog), () => cache.Load<Animal[]>("k", [new Dog("Rex", 3)]));
+        await Fails<EncoderFallbackException>("D83D", () => cache.Load("k", "\ud83d"));
+        Equal(-2, f.Ttl("k"));
+        Equal(7, (await cache.Load("timed", new Timed(7))).Id);
+        var shuffled = new ConcurrentDictionary<string, int>(Enumerable.Range(0, 200).ToDictionary(i => $"{i}"));
+        Equal(200, (await cache.Load("shuffled", shuffled)).Count);
+        Equal(new Animal("Tom"), await cache.Load("k", new Animal("Tom")));
+        That(await cache.Load<Shape>("shape", new Circle(2)) is Circle { Radius: 2 });
     }
 
     public static async Task RegistersServicesAndUsesTheirSerializers(Fixture f)
@@ -285,24 +305,6 @@ internal static class HybridTests
             var error = await Throws<ArgumentException>("Address 2", () => f.Hybrid(0, options => options.Nodes += $",{bad}"));
             That(!error.Message.Contains("secret"));
         }
-    }
-
-    private sealed class Warnings : ILoggerFactory, ILogger
-    {
-        public ConcurrentQueue<string> Lines { get; } = [];
-
-        public void Log<TState>(LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter) =>
-            Lines.Enqueue(formatter(state, exception));
-
-        public bool IsEnabled(LogLevel logLevel) => logLevel >= LogLevel.Warning;
-
-        public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
-
-        public ILogger CreateLogger(string categoryName) => this;
-
-        public void AddProvider(ILoggerProvider provider) => throw new NotSupportedException();
-
-        public void Dispose() => Lines.Clear();
     }
 
     private sealed class Labelled(string label) : IHybridCacheSerializer<Version>, IHybridCacheSerializer<bool>, IHybridCacheSerializerFactory

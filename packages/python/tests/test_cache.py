@@ -5,7 +5,9 @@ import json
 import marshal
 import pickle
 import random
+from collections import Counter
 from datetime import date, timedelta
+from http import HTTPStatus
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -89,6 +91,26 @@ def test_tags_span_caches_and_clear_does_not(server, raw):
         assert "tagged" not in users
         pages.clear()
         assert raw.keys() == [b"users:plain"]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [{7: 250}, {None: 1}, (1, 2), Counter("a"), HTTPStatus.OK, "\ud83d\ude00"],
+    ids=ascii,
+)
+def test_what_json_would_change_is_refused(cache, value):
+    for whole in [value, [{"nested": value}]]:
+        with pytest.raises(TypeError, match="JSON would turn"):
+            cache.set("k", whole)
+        with pytest.raises(TypeError, match="JSON would turn"):
+            cache.get_or_compute("k", lambda whole=whole: whole)
+    assert "k" not in cache
+
+
+def test_odd_numbers_and_text_come_back(cache):
+    value = [float("nan"), float("-inf"), -0.0, 1.0, True, "\udc80", "\U0001f600"]
+    cache.set("k", value)
+    assert ascii(cache.get("k")) == ascii(value)
 
 
 def test_pickle_is_by_choice_only(cache, open_cache, caplog):

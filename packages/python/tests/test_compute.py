@@ -16,7 +16,7 @@ def test_one_caller_computes_each_key(open_cache, raw, pool):
     runs = []
 
     def ask(cache):
-        return [cache.get_or_compute(str(n), lambda n=n: runs.append(n) or (n,), ttl=900) for n in range(20)]
+        return [cache.get_or_compute(str(n), lambda n=n: runs.append(n) or [n], ttl=900) for n in range(20)]
 
     assert list(pool.map(ask, caches * 4)) == [[[n] for n in range(20)]] * 16
     assert sorted(runs) == list(range(20))

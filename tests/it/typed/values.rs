@@ -122,6 +122,8 @@ fn text_is_not_taken_for_another_type() {
 #[test]
 fn what_could_not_be_read_back_is_refused() {
     assert!(Auto.encode(&(1, f64::NAN)).is_err() && Json.encode(&f32::INFINITY).is_err());
+    assert!(Auto.encode(&vec![Some(f64::NAN)]).is_err() && Json.encode(&Some(None::<u8>)).is_err());
+    assert!(Auto.encode(&std::collections::BTreeMap::from([(7, Ok::<_, ()>(Some(())))])).is_err());
     assert!(Postcard.encode(&Any::Number(1)).is_err());
     assert_eq!(stored((None::<f64>, "null".to_string())), br#"[null,"null"]"#);
 }

@@ -7,7 +7,6 @@ using System.Text;
 using System.Text.Json;
 using Microsoft.Extensions.Caching.Hybrid;
 using Microsoft.Extensions.DependencyInjection;
-using Microsoft.Extensions.Logging;
 
 namespace Shoal.Cache.Hybrid;
 
@@ -15,8 +14,9 @@ namespace Shoal.Cache.Hybrid;
 internal sealed record Codec<T>(IHybridCacheSerializer<T> Serializer, bool IsImmutable);
 
 /// <summary>Chooses the codec of each type.</summary>
-internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions json, ILogger logger)
+internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions json)
 {
+    private readonly JsonSerializerOptions _plain = Subclasses.RefusedBy(json);
     private readonly JsonSerializerOptions _filling = ReadOnlyMembers.FilledBy(json);
     private readonly ConcurrentDictionary<Type, object> _known = new();
 
@@ -34,7 +34,7 @@ internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions j
             if (factory.TryCreateSerializer<T>(out var made))
                 return made;
         }
-        return new Json<T>(json, _filling, logger);
+        return new Json<T>(_plain, _filling);
     }
 
     private static bool IsImmutable<T>()
@@ -46,11 +46,14 @@ internal sealed class Codecs(IServiceProvider? services, JsonSerializerOptions j
 
     private sealed class Raw : IHybridCacheSerializer<string>, IHybridCacheSerializer<byte[]>
     {
+        // The usual encoding would replace half a surrogate pair.
+        private static readonly UTF8Encoding Strict = new(encoderShouldEmitUTF8Identifier: false, throwOnInvalidBytes: true);
+
         string IHybridCacheSerializer<string>.Deserialize(ReadOnlySequence<byte> source) => Encoding.UTF8.GetString(source);
 
         byte[] IHybridCacheSerializer<byte[]>.Deserialize(ReadOnlySequence<byte> source) => source.ToArray();
 
-        public void Serialize(string value, IBufferWriter<byte> target) => Encoding.UTF8.GetBytes(value, target);
+        public void Serialize(string value, IBufferWriter<byte> target) => Strict.GetBytes(value, target);
 
         public void Serialize(byte[] value, IBufferWriter<byte> target) => target.Write(value);
     }

@@ -3,19 +3,12 @@ using System.Reflection;
 using System.Text.Json;
 using System.Text.Json.Serialization.Metadata;
 using Microsoft.Extensions.Caching.Hybrid;
-using Microsoft.Extensions.Logging;
 
 namespace Shoal.Cache.Hybrid;
 
-/// <summary>Serializes a type that has no serializer of its own, and warns if its values do not come back whole.</summary>
-internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions filling, ILogger logger) : IHybridCacheSerializer<T>
+/// <summary>Serializes a type that has no serializer of its own, and refuses a value that would not come back whole.</summary>
+internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions filling) : IHybridCacheSerializer<T>
 {
-    // A check costs as much as the write, and a type that loses something usually does so at once.
-    private const int CheckedValues = 16;
-
-    private int _checked;
-    private int _warnings;
-
     public T Deserialize(ReadOnlySequence<byte> source)
     {
         var text = source.IsSingleSegment ? source.FirstSpan : source.ToArray();
@@ -26,29 +19,50 @@ internal sealed class Json<T>(JsonSerializerOptions plain, JsonSerializerOptions
         catch (Exception error) when (error is NotSupportedException or InvalidOperationException)
         {
             // A read-only member may have a type that cannot be created.
-            var value = JsonSerializer.Deserialize<T>(text, plain)!;
-            Warn();
-            return value;
+            return JsonSerializer.Deserialize<T>(text, plain)!;
         }
     }
 
     public void Serialize(T value, IBufferWriter<byte> target)
     {
         var text = JsonSerializer.SerializeToUtf8Bytes(value, plain);
-        if (_checked < CheckedValues)
+        // A value that differs from itself has a member such as its age, which makes the comparison useless.
+        if (!IsWrittenAs(Deserialize(new(text)), text) && IsWrittenAs(value, text))
         {
-            if (!JsonSerializer.SerializeToUtf8Bytes(Deserialize(new(text)), plain).SequenceEqual(text))
-                Warn();
-            // A type that cannot be read at all goes on failing here.
-            Interlocked.Increment(ref _checked);
+            throw new NotSupportedException(
+                $"A {typeof(T)} would be read back from JSON with other values. Give it a [JsonConstructor], or a serializer of its own.");
         }
         target.Write(text);
     }
 
-    private void Warn()
+    /// <summary>Ignores the order of keys, which some dictionaries do not keep.</summary>
+    private bool IsWrittenAs(T value, byte[] text)
     {
-        if (Interlocked.Exchange(ref _warnings, 1) == 0)
-            logger.ChangedByJson(typeof(T));
+        var own = JsonSerializer.SerializeToUtf8Bytes(value, plain);
+        var options = new JsonDocumentOptions { MaxDepth = plain.MaxDepth };
+        return own.SequenceEqual(text) || JsonElement.DeepEquals(JsonElement.Parse(own, options), JsonElement.Parse(text, options));
+    }
+}
+
+/// <summary>System.Text.Json writes an instance of a subclass as its declared type, and silently drops the rest.</summary>
+internal static class Subclasses
+{
+    /// <summary>Like <paramref name="options"/>, but refuses such an instance.</summary>
+    public static JsonSerializerOptions RefusedBy(JsonSerializerOptions options) =>
+        new(options) { TypeInfoResolver = (options.TypeInfoResolver ?? new DefaultJsonTypeInfoResolver()).WithAddedModifier(AddCheck) };
+
+    private static void AddCheck(JsonTypeInfo type)
+    {
+        // An abstract type is never read as itself, so the comparison of the texts decides.
+        if (type is not { Kind: JsonTypeInfoKind.Object, Type: { IsSealed: false, IsAbstract: false } })
+            return;
+        var own = type.OnSerializing;
+        type.OnSerializing = value =>
+        {
+            if (value.GetType() != type.Type)
+                throw new NotSupportedException($"A {value.GetType()} would be read back from JSON as a {type.Type}. Add [JsonDerivedType].");
+            own?.Invoke(value);
+        };
     }
 }
 

@@ -3,6 +3,7 @@
 import json
 import marshal
 import pickle
+import re
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -19,6 +20,7 @@ Snapshot = tuple[Callable[[Any], Any] | None, Any]
 
 _IMMUTABLE = frozenset({str, bytes, int, float, bool, type(None)})
 _SERVERS_INTEGERS = range(-(2**63), 2**63)
+_SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
 
 
 class Serializer(Protocol):
@@ -37,6 +39,8 @@ class Codec:
 
     def encode(self, value: object) -> bytes:
         data = self.serializer.dumps(value)
+        if self.serializer is json:
+            _check_json(value)
         if isinstance(data, str):
             return data.encode()
         if data.startswith(PLACEHOLDER):
@@ -79,3 +83,27 @@ class Codec:
             # marshal knows all of JSON's types and loads faster. These bytes never leave the process.
             return marshal.loads, marshal.dumps(value)
         return self.serializer.loads, data
+
+
+def _check_json(value: object) -> None:
+    """Raises TypeError if JSON would read back something else. `value` must have no cycle."""
+    left: list[Any] = [value]
+    while left:
+        part = left.pop()
+        if type(part) is dict:
+            for key in part:
+                if type(key) is not str:
+                    raise _changed(f"a key of type {type(key).__name__} into a str")
+            left += part
+            left += part.values()
+        elif type(part) is list:
+            left += part
+        elif type(part) is str:
+            if not part.isascii() and _SURROGATE_PAIR.search(part):
+                raise _changed("two surrogates into one character")
+        elif type(part) not in _IMMUTABLE:
+            raise _changed(f"a value of type {type(part).__name__} into another type")
+
+
+def _changed(how: str) -> TypeError:
+    return TypeError(f"JSON would turn {how}; convert it, or open the cache with serializer=pickle")
