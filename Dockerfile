@@ -27,7 +27,8 @@ RUN for name in redis-server valkey-server memcached; do \
         printf '#!/bin/sh\nexec shoal /etc/shoal.conf %s "$@"\n' $name > /usr/local/bin/$name && chmod +x /usr/local/bin/$name; \
     done
 USER shoal
-# Members of a cluster store its metadata here.
+# Keys, and a cluster's metadata, are kept here.
+VOLUME /data
 WORKDIR /data
 # The default of admin-port, and where the node answers `shoal health`, whatever its ports and passwords are.
 ENV SHOAL_ADMIN_PORT=9121 SHOAL_HEALTH_SOCKET=/dev/shm/shoal-health

@@ -63,7 +63,8 @@ class Server:
 
 def start(stack: contextlib.ExitStack, shoal: str, *directives: str) -> Server:
     port = free_port()
-    return Server(stack, [shoal, "--port", str(port), "--memcached-port", "0", *directives], port)
+    command = [shoal, "--port", str(port), "--memcached-port", "0", "--save", "", *directives]
+    return Server(stack, command, port)
 
 
 def start_nodes(stack: contextlib.ExitStack, shoal: str) -> list[Server]:

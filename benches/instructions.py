@@ -190,6 +190,7 @@ class Node:
             "1",
         ]
         command += ["--port", str(self.port), "--memcached-port", str(self.memcached_port)]
+        command += ["--save", ""]
         # Under valgrind a node is so slow that it would lose its partitions, and the requests that are counted.
         command += ["--cluster-report-stalls", "no"]
         # The secret also seeds the hash function.

@@ -33,12 +33,12 @@ metadata:
     app.kubernetes.io/name: shoal
 stringData:
   shoal.conf: |-
-    appendonly no
+    appendonly yes
     cluster-forget-timeout 300
     log-format json
     log-timestamp-format iso8601
     maxmemory 75%
-    maxmemory-policy allkeys-adaptive
+    maxmemory-policy noeviction
     shutdown-timeout 120
     workers 2
 ---
@@ -100,7 +100,7 @@ spec:
         app.kubernetes.io/name: shoal
       annotations:
         # Restarts the pods when their files change.
-        checksum/files: "b89fabc6b1f414b2a174b438e61a1be069470569eb7d40440a8ccabdfc518a4e"
+        checksum/files: "da631df91e9f2b91f5028be706b2693c578f3e3afe140dfc50dc0fe37a88b8d5"
     spec:
       terminationGracePeriodSeconds: 3600
       automountServiceAccountToken: false
@@ -197,4 +197,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 1Gi}
+          requests: {storage: 10Gi}

@@ -37,6 +37,7 @@ pub(crate) mod networks;
 pub mod notify;
 pub(crate) mod optional;
 pub(crate) mod passwords;
+pub(crate) mod persistence;
 mod rewrite;
 mod secrets;
 mod setup;
@@ -125,6 +126,7 @@ pub struct Config {
     modules: Vec<String>,
     /// The options of memcached, if there are any, until everything is read.
     memcached: Option<memcached::Pending>,
+    origins: memcached::Origins,
     /// The features that are on at the node that runs with it. It switches those that are single directives.
     pub(crate) switches: Switches,
 }
@@ -199,6 +201,7 @@ impl Default for Config {
             declared_caches: None,
             modules: Vec::new(),
             memcached: None,
+            origins: memcached::Origins::default(),
             switches: Switches::default(),
         };
         let mut texts = config.texts.write();
@@ -460,6 +463,7 @@ impl Config {
         let mut values = Vec::with_capacity(pairs.len());
         for (&id, &(name, given)) in ids.iter().zip(pairs) {
             upstream::check_change(id, given).map_err(|reason| refused(id.row().called(name), reason))?;
+            secrets::check_unpublished(id, given).map_err(|reason| refused(id.row().called(name), reason))?;
             let value = parse_given(id, given, &texts[id.place()]);
             let value = value.map_err(|reason| refused(id.row().called(name), reason))?;
             optional::check(id, &value).map_err(|reason| refused(id.row().called(name), reason))?;

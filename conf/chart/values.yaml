@@ -18,7 +18,7 @@ previousClusterSecret: ""
 passwords: []
 
 # Further users. The rules are those of ACL SETUSER: a text, or a list if a rule has blanks.
-#   shop: {passwords: [secret], rules: "~* db=1 +@all -@admin"}
+#   shop: {passwords: [...], rules: "~* db=1 +@all -@admin"}
 # For a cluster that asks for no password:
 #   default: {rules: "nopass ~* &* +@all"}
 users: {}
@@ -37,7 +37,8 @@ config:
   workers: 2
   # Of resources.limits.memory.
   maxmemory: 75%
-  maxmemory-policy: allkeys-adaptive
+  # A full pod refuses writes. If all keys are replaceable, choose allkeys-adaptive, or give one of `caches` that policy.
+  maxmemory-policy: noeviction
   cluster-forget-timeout: 300
   shutdown-timeout: 120
   log-format: json
@@ -47,13 +48,14 @@ config:
 #   - --cluster-announce-hostname=$(POD_NAME).cache.example.com
 extraArgs: []
 
-# Every pod has a volume for its identity. Keys outlive a stop of all pods only with a log or with snapshots.
+# Every pod has a volume for its identity and its keys.
 persistence:
-  appendonly: false
+  # Whether keys outlive a stop of all pods. Rules in `save` keep them, too.
+  appendonly: true
   # Rules for snapshots, such as "3600 1 300 100".
   save: ""
-  # With either, three times maxmemory. To raise it later, follow docs/kubernetes.md.
-  size: 1Gi
+  # Three times maxmemory, or 1Gi if no keys are kept. To raise it later, follow docs/kubernetes.md.
+  size: 10Gi
   storageClass: ""
 
 tls:
@@ -142,5 +144,5 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-# A limit for preStop, the hand-over and the last snapshot together. A pod takes only as long as these do.
+# A limit for preStop and the hand-over together. A pod takes only as long as these do.
 terminationGracePeriodSeconds: 3600

@@ -3,6 +3,7 @@
 # generated: fish
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a init -d "write the files of a new cluster and its gateways"
 complete -c shoal -n '__fish_seen_subcommand_from init' -l for
+complete -c shoal -n '__fish_seen_subcommand_from init' -l tombstones
 complete -c shoal -n '__fish_seen_subcommand_from init' -l memory
 complete -c shoal -n '__fish_seen_subcommand_from init' -l dir
 complete -c shoal -n '__fish_seen_subcommand_from init' -l help
@@ -29,6 +30,7 @@ complete -c shoal -n '__fish_seen_subcommand_from compare' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a restore -d "fill a running node or cluster from snapshots"
 complete -c shoal -n '__fish_seen_subcommand_from restore' -l keep-existing
 complete -c shoal -n '__fish_seen_subcommand_from restore' -l skip-unknown-types
+complete -c shoal -n '__fish_seen_subcommand_from restore' -l allow-eviction
 complete -c shoal -n '__fish_seen_subcommand_from restore' -l partial
 complete -c shoal -n '__fish_seen_subcommand_from restore' -l timeout
 complete -c shoal -n '__fish_seen_subcommand_from restore' -l cacert
@@ -54,6 +56,7 @@ complete -c shoal -n $node -l state-server-port -r
 complete -c shoal -n $node -l state-server-allow -r
 complete -c shoal -n $node -l admin-port -r
 complete -c shoal -n $node -l admin-hosts -r
+complete -c shoal -n $node -l admin-without-password -x -a 'metrics all'
 complete -c shoal -n $node -l protected-mode -x -a 'yes no'
 complete -c shoal -n $node -l tcp-backlog -r
 complete -c shoal -n $node -l tcp-keepalive -r
@@ -76,7 +79,7 @@ complete -c shoal -n $node -l tls-auth-clients -x -a 'no yes optional'
 complete -c shoal -n $node -l tls-auth-clients-user -x -a 'CN URI off'
 complete -c shoal -n $node -l tls-auto-reload-interval -r
 complete -c shoal -n $node -l tls-replication -x -a 'yes no'
-complete -c shoal -n $node -l tls-cluster -x -a 'yes no'
+complete -c shoal -n $node -l tls-cluster -x -a 'no yes auto'
 complete -c shoal -n $node -l tls-protocols -r
 complete -c shoal -n $node -l tls-ciphers -r
 complete -c shoal -n $node -l tls-ciphersuites -r
@@ -194,6 +197,7 @@ complete -c shoal -n $node -l rdbchecksum -x -a 'yes no'
 complete -c shoal -n $node -l rdb-dialect -x -a 'redis valkey'
 complete -c shoal -n $node -l rdb-version-check -x -a 'strict relaxed'
 complete -c shoal -n $node -l skip-unknown-types -x -a 'yes no'
+complete -c shoal -n $node -l import-allow-eviction -x -a 'yes no'
 complete -c shoal -n $node -l rdb-save-incremental-fsync -x -a 'yes no'
 complete -c shoal -n $node -l stop-writes-on-bgsave-error -x -a 'yes no'
 complete -c shoal -n $node -l appendonly -x -a 'yes no'
@@ -254,7 +258,7 @@ complete -c shoal -n $node -l repl-timeout -r
 complete -c shoal -n $node -l repl-ping-replica-period -r
 complete -c shoal -n $node -l repl-backlog-size -r
 complete -c shoal -n $node -l repl-backlog-ttl -r
-complete -c shoal -n $node -l repl-dialect -x -a 'common redis valkey'
+complete -c shoal -n $node -l repl-dialect -x -a 'auto common redis valkey'
 complete -c shoal -n $node -l repl-modules -x -a 'auto yes no'
 complete -c shoal -n $node -l replica-full-sync-buffer-limit -r
 complete -c shoal -n $node -l propagation-error-behavior -x -a 'ignore panic panic-on-replicas'

@@ -21,11 +21,11 @@ _shoal_words() {
     # generated: variables
     subcommands=(init status local compare restore health)
     case $first in
-        init) flags=(--for --memory --dir --help) ;;
+        init) flags=(--for --tombstones --memory --dir --help) ;;
         status) flags=(--pass --user --tls --cacert --cert --key --timeout --help) ;;
         local) flags=(--shared --nodes) ;;
         compare) flags=(--expiry-tolerance --max-lines --timeout --cacert --cert --key --help) ;;
-        restore) flags=(--keep-existing --skip-unknown-types --partial --timeout --cacert --cert --key --help) ;;
+        restore) flags=(--keep-existing --skip-unknown-types --allow-eviction --partial --timeout --cacert --cert --key --help) ;;
         health) flags=(--safe --wait) ;;
         *) flags=(
             --check-config --version --help
@@ -41,6 +41,7 @@ _shoal_words() {
             --state-server-allow
             --admin-port
             --admin-hosts
+            --admin-without-password
             --protected-mode
             --tcp-backlog
             --tcp-keepalive
@@ -181,6 +182,7 @@ _shoal_words() {
             --rdb-dialect
             --rdb-version-check
             --skip-unknown-types
+            --import-allow-eviction
             --rdb-save-incremental-fsync
             --stop-writes-on-bgsave-error
             --appendonly
@@ -251,8 +253,8 @@ _shoal_words() {
         init:* | status:* | local:* | compare:* | restore:* | health:*) ;;
         *:--tls-auth-clients-user) values=(CN URI off) ;;
         *:--acl-pubsub-default) values=(allchannels resetchannels) ;;
+        *:--repl-dialect) values=(auto common redis valkey) ;;
         *:--repl-modules) values=(auto yes no) ;;
-        *:--repl-dialect) values=(common redis valkey) ;;
         *:--loglevel) values=(debug verbose notice warning nothing) ;;
         *:--unknown-outcome) values=(error close) ;;
         *:--appendfsync) values=(everysec always no) ;;
@@ -265,6 +267,8 @@ _shoal_words() {
         *:--pipeline-order) values=(keys all) ;;
         *:--log-timestamp-format) values=(legacy iso8601 milliseconds) ;;
         *:--log-format) values=(legacy logfmt json) ;;
+        *:--admin-without-password) values=(metrics all) ;;
+        *:--tls-cluster) values=(no yes auto) ;;
         *:--enable-protected-configs | \
         *:--enable-debug-command) values=(no yes local) ;;
         *:--tls-auth-clients) values=(no yes optional) ;;
@@ -283,7 +287,6 @@ _shoal_words() {
         *:--memcached-shutdown | \
         *:--protected-mode | \
         *:--tls-replication | \
-        *:--tls-cluster | \
         *:--tls-prefer-server-ciphers | \
         *:--tls-session-caching | \
         *:--gather-clients | \
@@ -307,6 +310,7 @@ _shoal_words() {
         *:--rdbcompression | \
         *:--rdbchecksum | \
         *:--skip-unknown-types | \
+        *:--import-allow-eviction | \
         *:--rdb-save-incremental-fsync | \
         *:--stop-writes-on-bgsave-error | \
         *:--appendonly | \

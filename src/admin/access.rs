@@ -3,7 +3,11 @@
 //! The rules of the RESP port apply: protected mode, TLS, and the users' passwords, by HTTP Basic authentication. A
 //! browser also sends requests for any page that it shows, with the password that it has stored, so the `Host` must be
 //! a name of this node, and the request must come from this node's own page.
+//!
+//! Many programs fetch a URL that a stranger gives them, and could not be made to speak RESP. So a user without a
+//! password gets only the metrics, unless `admin-without-password` allows more.
 
+use super::METRICS_PATH;
 use super::serve::Peer;
 use super::session::{Failure, Session};
 use crate::cache::host::Host;
@@ -41,10 +45,24 @@ pub(super) async fn admit(
     check_host(&host.state, request.headers())?;
     check_origin(&host.state, &request)?;
     let session = log_in(Session::anonymous(host, &peer), &peer, request.headers())?;
+    check_proof(&session, request.uri().path())?;
     peer.is_known.store(true, Ordering::Relaxed);
     request.extensions_mut().insert(session);
     let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
     response.map_err(|_| Failure::unavailable("no answer within 15 seconds; an action may still take effect"))
+}
+
+/// Refuses all but the metrics to a session that has shown neither a password nor a certificate.
+fn check_proof(session: &Session, path: &str) -> Result<(), Failure> {
+    let is_open = session.state().config.choice(id::ADMIN_WITHOUT_PASSWORD) == "all";
+    if session.has_proof || is_open || path == METRICS_PATH {
+        return Ok(());
+    }
+    Err(Failure::new(
+        StatusCode::UNAUTHORIZED,
+        "without a password, this port serves only /health and /metrics: set requirepass and log in, or set \
+         admin-without-password all",
+    ))
 }
 
 fn check_connection(state: &State, peer: &Peer) -> Result<(), Failure> {

@@ -33,6 +33,7 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
+const METRICS_PATH: &str = "/metrics";
 /// The largest body of a request.
 const MAX_BODY_BYTES: usize = 4 * 1024;
 
@@ -67,7 +68,7 @@ pub(crate) fn prepare(host: Arc<Host>, listeners: Arc<Listeners>) -> io::Result<
 
 fn router(host: &Arc<Host>, history: &Arc<History>) -> Router {
     let guarded = Router::new()
-        .route("/metrics", get(metrics::scrape))
+        .route(METRICS_PATH, get(metrics::scrape))
         .merge(api::routes().layer(Extension(Arc::clone(history))))
         .merge(page::routes())
         .fallback(|| async { session::Failure::new(StatusCode::NOT_FOUND, "there is no such page") })

@@ -36,6 +36,8 @@ pub(super) struct Session {
     /// The user's rules at the login.
     rules: Arc<Rules>,
     pub has_logged_in: bool,
+    /// Whether it has shown a password or a certificate. A user without a password logs in with any.
+    pub has_proof: bool,
     /// How well the node knew the users before the login.
     users: Users,
     address: SocketAddr,
@@ -52,6 +54,7 @@ impl Session {
             rules: user.rules(),
             user,
             has_logged_in: false,
+            has_proof: false,
             address: peer.address,
             local: peer.local,
         }
@@ -68,14 +71,21 @@ impl Session {
                 Failure::new(StatusCode::UNAUTHORIZED, "wrong user or password, or the user is disabled")
             });
         };
-        Ok(Session { rules: user.rules(), user, has_logged_in: true, ..self })
+        let rules = user.rules();
+        Ok(Session { has_proof: !rules.no_password, rules, user, has_logged_in: true, ..self })
     }
 
     /// Logs in as the user that the certificate `names`, or stays the default user if that needs no password.
     pub(super) fn without_password(self, names: &[String]) -> Result<Session, Failure> {
         if !names.is_empty() {
             if let Some(user) = permission::certified_user(self.state(), &self.detached(), names) {
-                return Ok(Session { rules: user.rules(), user, has_logged_in: true, ..self });
+                return Ok(Session {
+                    rules: user.rules(),
+                    user,
+                    has_logged_in: true,
+                    has_proof: true,
+                    ..self
+                });
             }
             if self.state().may_lack_users() || self.users != Users::Current {
                 return Err(Failure::unavailable("this node does not know its cluster's users yet"));
@@ -217,7 +227,7 @@ impl Session {
 
     /// The row of a command, unless `rename-command` hides it from those who do not know its new name.
     fn row(&self, args: &OwnedArgs) -> Result<&'static Row, Failure> {
-        match rename::resolve(&self.state().config, args.as_args()) {
+        match rename::resolve(self.state(), args.as_args()) {
             Ok(None) => Ok(table::find(args.as_args())?),
             _ => Err(Failure::forbidden(format!("rename-command hides {}", text(&args.as_args()[0])))),
         }

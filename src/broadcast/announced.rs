@@ -1,4 +1,5 @@
-//! Tells the other nodes where they are to send the clients for this one: see `state/cluster/announced.rs`.
+//! Tells the other nodes where they are to send the clients for this one: see `state/cluster/announced.rs`. Gateways also
+//! learn what it forbids its clients: see `state/restrictions.rs`.
 
 use crate::process::until_due;
 use crate::state::cluster::announced;
@@ -24,7 +25,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
                 .then(|| (announced::setting(directive, me), own.map(String::into_bytes)))
         };
         // In one change, so that no client gets a new host with an old port.
-        let settings: Vec<_> = announced::TOLD.into_iter().filter_map(news).collect();
+        let mut settings: Vec<_> = announced::TOLD.into_iter().filter_map(news).collect();
+        settings.extend(worker.state.unannounced_restrictions(&map));
         if !settings.is_empty() {
             cluster.agree_on(settings).await;
         }

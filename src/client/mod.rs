@@ -286,6 +286,14 @@ impl Info {
         self.fields().find(|(other, _)| *other == name).map(|(_, value)| value)
     }
 
+    /// The databases that have keys, and how many.
+    pub(crate) fn key_counts(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.fields().filter_map(|(name, value)| {
+            let keys = value.strip_prefix("keys=")?.split(',').next()?;
+            Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
+        })
+    }
+
     /// Whether the server is a node of Shoal.
     pub(crate) fn is_shoal(&self) -> bool {
         self.field("shoal_version").is_some()

@@ -7,7 +7,8 @@
 //!
 //! Guarantees to callers:
 //! - A change for which [`Consensus::propose`] returned an outcome is committed, and never lost while a
-//!   quorum of the voters' files survives. Without one, the rest can go on by [`forcing`].
+//!   quorum of the voters' files survives. Without one, the rest can go on by [`forcing`]. A quorum of
+//!   earlier files loses it too: see [`fork`].
 //! - [`ProposeError::NotLeader`] means that the change will never happen; [`ProposeError::Unknown`] that it
 //!   may have happened or may still happen, so it must be harmless to propose a change twice.
 //! - When [`Consensus::confirm_quorum`] returns `Ok`, this node was the leader at some moment after the call.
@@ -25,6 +26,7 @@ mod disk;
 mod election;
 mod error;
 mod forcing;
+mod fork;
 mod log;
 mod machine;
 mod network;
@@ -34,8 +36,8 @@ mod timeouts;
 mod voters;
 mod wire;
 
-pub(crate) use disk::probe;
 pub use disk::{FILE_NAME, Owner, file_in};
+pub(crate) use disk::{forget_log, probe};
 pub use error::{ConfirmError, ProposeError, StoreError};
 pub(crate) use forcing::Progress;
 pub use network::Transport;
@@ -208,6 +210,8 @@ struct Inner {
     pulse: Pulse,
     metadata: watch::Receiver<Arc<Metadata>>,
     status: watch::Receiver<Status>,
+    /// See [`Consensus::forked`].
+    has_forked: watch::Sender<bool>,
     /// Allows one membership change at a time.
     changing: tokio::sync::Mutex<()>,
     watchman: tokio::task::AbortHandle,
@@ -295,6 +299,7 @@ impl Consensus {
             pulse,
             metadata,
             status,
+            has_forked: watch::Sender::new(false),
             changing,
             watchman,
             confirm,
@@ -491,6 +496,8 @@ impl Consensus {
             APPEND => {
                 let request: openraft::raft::AppendEntriesRequest<Types> = decode(payload)?;
                 self.note_message(&request.vote);
+                let entries = request.entries.iter().map(|entry| entry.log_id);
+                self.check_history(&request.vote, request.prev_log_id.into_iter().chain(entries), None)?;
                 let answer = raft.append_entries(request).await.map_err(io::Error::other)?;
                 if !matches!(answer, openraft::raft::AppendEntriesResponse::HigherVote(_)) {
                     self.inner.pulse.refresh();
@@ -501,7 +508,8 @@ impl Consensus {
                 let Install { vote, meta, data } = decode(payload)?;
                 self.note_message(&vote);
                 // An unreadable snapshot would stop the whole group on this node.
-                wire::decode_metadata(&data)?;
+                let map = wire::decode_metadata(&data)?;
+                self.check_history(&vote, meta.last_log_id.into_iter(), Some(&map))?;
                 let snapshot = Snapshot { meta, snapshot: Box::new(data) };
                 let answer = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
                 if answer.vote == vote {

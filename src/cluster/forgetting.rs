@@ -8,8 +8,7 @@ use super::consensus::Voters;
 use super::declared::Record;
 use super::key::Entry;
 use super::metadata::{Assignment, Metadata, NodeId};
-use super::saved::{Saved, Survey};
-use super::{disks, returning};
+use super::{disks, logged, returning};
 
 /// Why `node` has to stay a member, if it has to.
 pub(crate) fn obstacle(map: &Metadata, voters: &Voters, node: NodeId) -> Option<&'static str> {
@@ -33,17 +32,11 @@ pub(crate) fn obstacle(map: &Metadata, voters: &Voters, node: NodeId) -> Option<
     })
 }
 
+/// Nobody knows where the files of `node` end, so only a log that is still written is sure to have as much.
 fn may_have_last_files(map: &Metadata, node: NodeId) -> bool {
-    let files = Survey::of(map);
-    match files.get(node) {
-        Some(Saved::Snapshots(_)) => files.only_at(node) > 0,
-        None if returning::disk_timeout_s(map, node).is_none() => false,
-        // Nobody knows where its files end, so only a log that is still written is sure to have as much.
-        Some(Saved::Log) | None => {
-            let logs = |holder: &NodeId| map.is_up(*holder) && files.get(*holder) == Some(&Saved::Log);
-            !map.partitions.iter().all(|a| a.in_sync.iter().any(logs))
-        }
-    }
+    let logs = |holder: &NodeId| map.is_up(*holder) && logged::has_log(map, *holder);
+    returning::disk_timeout_s(map, node).is_some()
+        && !map.partitions.iter().all(|a| a.in_sync.iter().any(logs))
 }
 
 /// The entries that remove what `node`, which is no member any more, has told of its memory, its disk and its files. With
@@ -51,7 +44,7 @@ fn may_have_last_files(map: &Metadata, node: NodeId) -> bool {
 pub(crate) fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = Entry> {
     let of_disk = [returning::disk_setting(node, None), disks::setting(node, false)];
     Capacity::of_former_members(map)
-        .chain(Saved::of_former_members(map))
+        .chain(logged::of_former_members(map))
         .chain(Record::of_former_members(map))
         .chain(of_disk)
 }
@@ -59,8 +52,8 @@ pub(crate) fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = En
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::metadata::Change;
     use crate::cluster::metadata::tests::{admit, member};
-    use crate::cluster::metadata::{Change, PARTITIONS};
 
     /// Whether the fourth member, which is down, stays after `edit`. The first two hold everything, and three vote.
     fn stays(edit: impl FnOnce(&mut Metadata, &mut Voters)) -> bool {
@@ -89,21 +82,10 @@ mod tests {
 
     #[test]
     fn a_member_stays_until_another_disk_has_as_much() {
-        let (log, snapshot) =
-            (|| Some(Saved::Log), |entry| Some(Saved::Snapshots(vec![Some((1, entry)); PARTITIONS])));
-        for (own, other, is_needed) in [
-            (snapshot(5), None, true),
-            (snapshot(5), snapshot(4), true),
-            (snapshot(5), snapshot(5), false),
-            (snapshot(5), log(), false),
-            (log(), None, true),
-            (log(), snapshot(9), true),
-            (log(), log(), false),
-            (None, snapshot(9), true),
-        ] {
+        for (own, other) in [(false, false), (true, false), (false, true), (true, true)] {
             let disk = returning::disk_setting(4, Some(600));
-            let told = vec![disk, Saved::setting(4, own.as_ref()), Saved::setting(1, other.as_ref())];
-            assert_eq!(stays(|map, _| _ = map.apply(Change::Set(told))), is_needed, "{own:?}, {other:?}");
+            let told = vec![disk, logged::setting(4, own), logged::setting(1, other)];
+            assert_eq!(stays(|map, _| _ = map.apply(Change::Set(told))), !other, "{own}, {other}");
         }
     }
 }

@@ -69,7 +69,7 @@ pub(crate) enum Key<'a> {
     Probation(NodeId),
     /// How long a node with a disk is waited for: `returning.rs`.
     Disk(NodeId),
-    /// What a node's snapshots or log hold: `saved.rs`.
+    /// Whether a node has a complete log: `logged.rs`.
     Saved(NodeId),
     /// The clients that use a node as a sentinel, and their masters: `state/cluster/sentinel.rs`.
     SentinelClients(NodeId),

@@ -13,10 +13,10 @@ use super::absence;
 use super::hint_holders;
 use super::homes;
 use super::lease::{LEASE_MS, Leases};
+use super::logged;
 use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::next_step;
 use super::returning;
-use super::saved::Survey;
 use super::stalls::Stalls;
 use crate::ordered::{VecMap, VecSet};
 use judge::Judge;
@@ -40,11 +40,11 @@ const RECENT_NS: u64 = 200_000_000;
 const AWAY_TIMEOUT_NS: u64 = 300_000_000;
 /// How long a member whose address another one has taken is silent before data held only by it is given up, in ns.
 pub const LOST_TIMEOUT_NS: u64 = 30_000_000_000;
-/// The same for a member whose process may run, in ns: if only its network is cut, its data is still there.
+/// The least such time for a member whose process may run, in ns: if only its network is cut, its data is still there.
 pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
 /// A member that does not know a version of the metadata this long after the leader does is as good as silent: its
 /// disk may hang. In ns.
-const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
+pub(crate) const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long a node may take from entering the Raft group to becoming a member, in ns.
 const STRANGER_TIMEOUT_NS: u64 = 60_000_000_000;
 /// How long the plan waits for a silent hint holder to be replaced, in ns.
@@ -81,6 +81,8 @@ pub struct Leader {
     /// See [`Leader::delay_rebuilds`].
     rebuild_delay_ns: u64,
     loading: VecSet<NodeId>,
+    /// See [`Leader::wait_for_absent`].
+    absence_timeout_s: u64,
     /// The members that are down or stop, and when this leader first saw that.
     away: VecMap<NodeId, u64>,
     /// See [`Leader::note_processes`].
@@ -279,6 +281,11 @@ impl Leader {
         self.loading = loading;
     }
 
+    /// Sets for how long keys that only absent members have are waited for, unless these have asked for longer.
+    pub fn wait_for_absent(&mut self, timeout_s: u64) {
+        self.absence_timeout_s = timeout_s;
+    }
+
     /// The members whose return the plan still waits for.
     fn awaited(&mut self, map: &Metadata, now_ns: u64) -> VecSet<NodeId> {
         let away = absence::holders(map).into_iter().filter(|node| !map.takes_partitions(*node));
@@ -335,7 +342,9 @@ impl Leader {
                         changes.push(Change::Up { node: *node, incarnation: member.incarnation });
                     }
                     Standing::Down if !self.running.contains(node) => {
-                        if silent_ns > returning::patience_for_ns(map, *node, self.refusing.contains(node)) {
+                        let refuses = self.refusing.contains(node);
+                        if silent_ns > returning::patience_for_ns(map, *node, refuses, self.absence_timeout_s)
+                        {
                             lost.insert(*node);
                         }
                     }
@@ -381,7 +390,8 @@ impl Leader {
 fn rescues(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
     let wiped = lost.iter().filter(|node| returning::is_wiped(map, **node));
     let heir = || {
-        map.serving_nodes().find(|node| map.takes_partitions(*node)).filter(|_| Survey::of(map).has_logs())
+        let has_logs = map.members.keys().any(|node| logged::has_log(map, *node));
+        map.serving_nodes().find(|node| map.takes_partitions(*node)).filter(|_| has_logs)
     };
     wiped.filter_map(|node| Some(returning::rescue(map, *node, heir()?))).flatten().collect()
 }
@@ -391,6 +401,6 @@ fn rescues(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Change> {
 fn is_replaced(map: &Metadata, node: NodeId) -> bool {
     returning::has_successor(map, node)
         && !map.partitions.iter().any(|a| a.in_sync == [node])
-        // Pods are given each other's addresses, and keep their disks.
-        && Survey::of(map).only_at(node) == 0
+        // Pods are given each other's addresses, and keep their disks. Snapshots may have partitions that have moved since.
+        && (logged::has_log(map, node) || returning::disk_timeout_s(map, node).is_none())
 }

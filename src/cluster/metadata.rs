@@ -67,6 +67,11 @@ impl Member {
         format!("{}:{}", self.host, self.port)
     }
 
+    /// How `join` names it.
+    pub(crate) fn seed(&self) -> String {
+        format!("{}@{}", self.address(), self.cluster_port)
+    }
+
     /// The port for a client that connects by TLS, or without it.
     pub fn client_port(&self, by_tls: bool) -> u16 {
         if by_tls && self.tls_port != 0 { self.tls_port } else { self.port }

@@ -5,7 +5,6 @@
 
 use super::key::Key;
 use super::metadata::{Assignment, Change, Metadata, NodeId};
-use super::saved::Saved;
 use crate::ordered::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +62,6 @@ pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losse
     if !serving.iter().any(|node| map.takes_partitions(*node)) {
         map.draining.clear();
     }
-    let saved: Vec<Saved> = serving.iter().filter_map(|node| Saved::of(map, *node)).collect();
     let mut losses = Losses::default();
     for (number, assignment) in map.partitions.iter_mut().enumerate() {
         // A copy from before the partition's last empty beginning is void.
@@ -79,9 +77,7 @@ pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losse
         } else {
             give(assignment, serving[number % serving.len()]);
             assignment.empty_since = assignment.epoch;
-            // The new primary has it loaded from a survivor's snapshot, if one has it.
-            let is_saved = saved.iter().any(|saved| saved.last(number as u8).is_some());
-            *if is_saved { &mut losses.stale } else { &mut losses.empty } += 1;
+            losses.empty += 1;
         }
     }
     let mut all = expelled(map);

@@ -6,16 +6,20 @@
 //! often nodes restart. The new primary compares the copies of all members before it serves
 //! (`replication/reconciler/restoring.rs`).
 //!
-//! How long a member with a disk is waited for is stored under `Key::Disk`.
+//! How long a member with a disk is waited for is stored under `Key::Disk`. Unless all keys may be evicted, or the operator has
+//! set a time, that is [for ever](NO_TIMEOUT_S).
 //!
 //! A member is waited for even if its address refuses connections.
 //! A refused connection may come from a firewall, so only another process at a node's address proves that it has ended.
 
 use super::key::{Entry, Key};
 use super::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
+use super::logged;
 use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome};
-use super::saved::Saved;
 use crate::ordered::VecMap;
+
+/// The timeout of a wait that only the operator ends. Earlier releases take it for a very long time.
+pub(crate) const NO_TIMEOUT_S: u64 = u64::MAX;
 
 /// What a process has of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +55,6 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
         return admit;
     }
     let mut changes = vec![admit];
-    // Versions that do not tell what they have saved keep and compare only the snapshots of joining nodes.
-    let is_mixed = map
-        .members
-        .keys()
-        .any(|node| disk_timeout_s(map, *node).is_some() && Saved::of(map, *node).is_none());
     for ((partition, before), has) in map.numbered().zip(has) {
         let after = &next.partitions[usize::from(partition)];
         let is_live = |other: &NodeId| {
@@ -63,13 +62,8 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
             map.serves(*other) && has == Some(&Has::Live)
         };
         let Some(primary) = after.primary().filter(|primary| *primary != node) else { continue };
-        if !matches!(has, Has::Logged | Has::Saved) || after.in_sync.iter().any(is_live) {
-            continue;
-        }
-        if !before.in_sync.contains(&node) {
-            if is_mixed && *has == Has::Saved {
-                changes.push(Change::AddCopy { partition, epoch: after.epoch, node });
-            }
+        let is_on_disk = matches!(has, Has::Logged | Has::Saved);
+        if !is_on_disk || !before.in_sync.contains(&node) || after.in_sync.iter().any(is_live) {
             continue;
         }
         // If the primary is down, this promotes the node, and the hand-over is refused.
@@ -96,8 +90,20 @@ pub(crate) fn count_in_sync(
 /// The change that ends the wait for the disk of `node`, at whose address runs a node that has never been a member; `None`
 /// if there is no wait. Another member at that address proves nothing, as addresses may be dealt out anew at a restart.
 pub(crate) fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
-    let settings = vec![Key::Disk(node).entry(Some(Vec::new())), Saved::setting(node, None)];
+    let settings = vec![Key::Disk(node).entry(Some(Vec::new())), logged::setting(node, false)];
     (!is_wiped(map, node)).then_some(Change::Set(settings))
+}
+
+/// Whether the disk of `node` is the last one that is in sync for some partition. A new node at its address does not prove it lost:
+/// the volume may not be mounted, or the node may have been started in another directory.
+pub(crate) fn has_last_disk(map: &Metadata, node: NodeId) -> bool {
+    let has_copy =
+        |other: NodeId| disk_timeout_s(map, other).is_some() || map.is_up(other) && !is_wiped(map, other);
+    let is_last = |in_sync: &[NodeId]| {
+        in_sync.contains(&node) && !in_sync.iter().any(|other| *other != node && has_copy(*other))
+    };
+    disk_timeout_s(map, node).is_some()
+        && map.partitions.iter().any(|assignment| is_last(&assignment.in_sync))
 }
 
 /// Whether [`without_disk`] has been applied. The setting is empty then, which earlier versions read as no disk.
@@ -131,13 +137,25 @@ pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
 
 /// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.
 ///
+/// `own_timeout_s` is that of the node that waits: the absent one may have told its own under another policy, or as an earlier release.
 /// A node that `refuses` connections may run behind a firewall. So it is given up early only if it has asked for a short wait itself.
-pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool) -> u64 {
-    match disk_timeout_s(map, node).map(|timeout_s| timeout_s.saturating_mul(1_000_000_000)) {
+pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool, own_timeout_s: u64) -> u64 {
+    let in_ns = |timeout_s: u64| timeout_s.max(own_timeout_s).saturating_mul(1_000_000_000);
+    match disk_timeout_s(map, node).map(in_ns) {
         None if is_wiped(map, node) => 0,
         timeout_ns if has_successor(map, node) => timeout_ns.unwrap_or(LOST_TIMEOUT_NS),
         Some(timeout_ns) if refuses => timeout_ns,
-        timeout_ns => CUT_OFF_TIMEOUT_NS.max(timeout_ns.unwrap_or(0)),
+        timeout_ns => CUT_OFF_TIMEOUT_NS.max(timeout_ns.unwrap_or(in_ns(0))),
+    }
+}
+
+/// Says for how long a wait goes on that has `left_ns` of [`patience_for_ns`] left.
+pub(crate) fn describe_wait(left_ns: u64) -> String {
+    // No directive allows a timeout that is nearly as long.
+    if left_ns > u64::MAX / 2 {
+        "without a time limit".into()
+    } else {
+        format!("for up to {} s", left_ns.div_ceil(1_000_000_000))
     }
 }
 
@@ -179,6 +197,37 @@ mod tests {
     }
 
     #[test]
+    fn only_a_node_that_has_certainly_lost_its_keys_is_given_up_unasked() {
+        let mut map = map();
+        map.apply(Change::Down(2));
+        let patience =
+            |map: &Metadata| [false, true].map(|refuses| patience_for_ns(map, 2, refuses, NO_TIMEOUT_S));
+        assert_eq!(patience(&map), [u64::MAX; 2], "its process may be cut off");
+        map.apply(Change::Admit { member: Member { id: 4, ..member(2, 1) }, replaces: 0 });
+        assert_eq!(patience(&map), [LOST_TIMEOUT_NS; 2], "its process has ended, and it has no disk");
+        map.apply(Change::Set(vec![disk_setting(2, Some(600))]));
+        assert_eq!(patience(&map), [u64::MAX; 2], "its disk may return elsewhere");
+        map.apply(without_disk(&map, 2).unwrap());
+        assert_eq!(patience(&map), [0; 2]);
+    }
+
+    #[test]
+    fn of_the_disks_in_sync_one_is_the_last() {
+        let mut map = map();
+        map.apply(Change::Set([1, 2, 3].map(|node| disk_setting(node, Some(NO_TIMEOUT_S))).to_vec()));
+        let last = |map: &Metadata| [1, 2, 3].map(|node| has_last_disk(map, node));
+        assert_eq!(last(&map), [false; 3]);
+        map.apply(without_disk(&map, 1).unwrap());
+        assert_eq!(last(&map), [false, true, false]);
+        map.apply(Change::Set(vec![disk_setting(2, None)]));
+        assert_eq!(last(&map), [false; 3], "it keeps no data");
+        map.apply(Change::Set(vec![disk_setting(1, Some(NO_TIMEOUT_S))]));
+        assert_eq!(last(&map), [false; 3], "the other has them in memory");
+        map.apply(Change::Down(2));
+        assert_eq!(last(&map), [true, false, false]);
+    }
+
+    #[test]
     fn a_live_copy_beats_one_on_disk() {
         let mut map = map();
         assert_eq!(sharers(&map, 1, &[Has::Logged; PARTITIONS]), [2]);
@@ -209,9 +258,5 @@ mod tests {
         admit(&mut map, 3, Has::Logged, &[]);
         admit(&mut map, 3, Has::Saved, &[]);
         assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[][..]));
-        // As a node of an earlier version does, it tells of a disk but not of its files.
-        map.apply(Change::Set(vec![disk_setting(3, Some(600))]));
-        admit(&mut map, 3, Has::Saved, &[]);
-        assert_eq!((&map.partitions[7].in_sync[..], &map.partitions[7].joining[..]), (&[1, 2][..], &[3][..]));
     }
 }

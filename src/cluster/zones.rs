@@ -22,8 +22,7 @@ impl std::fmt::Display for Risk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let harms = [
             self.stops.then(|| "stop the cluster, as the voters elsewhere are no majority".to_string()),
-            self.stalls
-                .then(|| "stop its partitions for up to ten minutes, as it has too many hint holders".into()),
+            self.stalls.then(|| "stop its partitions, as it has too many hint holders".into()),
             (self.partitions > 0).then(|| format!("lose all copies of {} partitions", self.partitions)),
         ];
         let harms: Vec<String> = harms.into_iter().flatten().collect();

@@ -112,12 +112,6 @@ fn echo(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// SELECT index
 fn select(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let db = parse::database(&args[1], cx.state.keyspace.databases())?;
-    if cx.client.request.in_script && cx.state.upstreams.is_proxied(db) {
-        return Err(crate::engine::place::upstream::refusal(
-            cx.command,
-            "this script runs on the node's own keys",
-        ));
-    }
     cx.client.select(db);
     cx.keys.db = db;
     cx.out.ok();

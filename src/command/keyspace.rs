@@ -6,6 +6,7 @@ pub mod dump;
 pub mod expire;
 pub mod object;
 pub mod sort;
+mod upstream;
 
 use crate::config::{id, notify};
 use crate::engine::error::{self, CmdError};

@@ -256,7 +256,7 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
             let touched = item::touch(keys, key, exptime);
             say(out, noreply, if touched { write::TOUCHED } else { write::NOT_FOUND });
         }),
-        Request::Delete { key, noreply } => on_key(context, key, Access::Update, |keys, out| {
+        Request::Delete { key, noreply } => on_key(context, key, Access::Delete, |keys, out| {
             let deleted = item::delete(keys, key, "delete");
             say(out, noreply, if deleted { write::DELETED } else { write::NOT_FOUND });
         }),

@@ -26,7 +26,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
-use crate::state::snapshots::{self, Job, Stop};
+use crate::state::snapshots::{Job, Stop};
 use shoal_protocol::resp::Args;
 use std::time::Duration;
 
@@ -147,7 +147,7 @@ fn shutdown(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if abort {
         return Err(CmdError::new("ERR No shutdown in progress."));
     }
-    let saves = save || !nosave && snapshots::has_rules(&cx.state.config);
+    let saves = save || !nosave && cx.state.relies_on_snapshots();
     if saves && cx.state.scripts.is_busy() {
         return Err(crate::engine::run::script_run::busy(cx.state, false));
     }

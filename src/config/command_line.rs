@@ -32,8 +32,8 @@ Arguments of a node:
                         (conf/shoal.conf lists all directives)
   -                     read more lines from the standard input
   --DIRECTIVE VALUE...  set a directive, over what the file says; or --DIRECTIVE=VALUE
-  -OPTION [VALUE]       an option of memcached, such as -m -p -l -c -I -t -M -u -d -P. The node then
-                        evicts when it is full, and serves Redis clients only with --port
+  -OPTION [VALUE]       an option of memcached, such as -m -p -l -c -I -t -M -u -d -P. Without a file of
+                        directives, the node evicts when it is full, and serves Redis clients only with --port
   --check-config        as the first or last argument: check the configuration and exit
   -V, --version         print the version and the commit, and exit; so does -v on its own
   -h, --help            print this and exit
@@ -93,6 +93,7 @@ pub(crate) fn parse_and_check(
             Some(name) => {
                 is_memcached |= name == "memcached";
                 is_other_server |= name != "shoal";
+                config.origins.note_program(name);
             }
             None if twemproxy::is_its_file(&to_path(arg)) => files_of_pools.push(to_path(arg)),
             None if is_mistaken_subcommand(arg) => {
@@ -178,10 +179,6 @@ fn apply(config: &mut Config, args: &[String], is_memcached: bool) -> Result<(),
     let items = items(args)?;
     let has_options =
         is_memcached || items.iter().any(|item| matches!(item, Item::Option((letter, _)) if *letter != 'v'));
-    if has_options && config.memcached.is_none() && config.choice(id::MAXMEMORY_POLICY) == "noeviction" {
-        // The command line overrides the file, and memcached evicts unless told otherwise.
-        config.named[id::MAXMEMORY_POLICY.place()] = false;
-    }
     // memcached has `--port` and `--user`, too. The first is its own among its long options.
     let is_long =
         |arg: &String| arg.strip_prefix("--").is_some_and(|name| memcached::is_long_option(name_in(name)));
@@ -189,8 +186,10 @@ fn apply(config: &mut Config, args: &[String], is_memcached: bool) -> Result<(),
         Item::Directive(words) => Id::find(&words[0]) == Some(id::MEMCACHED_PORT),
         Item::Option((letter, _)) => *letter == 'p',
     };
-    let takes_port =
-        has_options && (is_memcached || args.iter().any(is_long)) && !items.iter().any(names_port);
+    let takes_port = has_options
+        && !config.origins.excludes_memcached()
+        && (is_memcached || args.iter().any(is_long))
+        && !items.iter().any(names_port);
     for item in items {
         let option = match item {
             Item::Option(given) => given,

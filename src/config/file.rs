@@ -77,6 +77,7 @@ fn load_lines(
 /// Applies one directive, given its name and arguments. `depth` is the nesting depth of includes.
 pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth: usize) -> Result<(), Error> {
     let Some((name, given)) = words.split_first() else { return Ok(()) };
+    config.origins.note_directive(place, words);
     if let Some(id) = Id::find(name) {
         let all = if id == id::JOIN { &with_earlier_members(config, place, given) } else { given };
         return assign(config, id, all).map_err(|reason| {
@@ -202,7 +203,8 @@ pub(super) fn assign(config: &mut Config, id: Id, given: &[String]) -> Result<()
     {
         return Err(LATE_COMMENT.into());
     }
-    if id == id::SAVE && !given.is_empty() && words != [""] {
+    // The lines add up, but the first replaces the default.
+    if id == id::SAVE && config.is_named(id) && !given.is_empty() && words != [""] {
         let so_far = config.text(id::SAVE);
         words.splice(0..0, so_far.split_ascii_whitespace().map(String::from));
     }

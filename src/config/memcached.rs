@@ -1,7 +1,7 @@
 //! memcached's options, on the command line or as the lines of Debian's `memcached.conf`.
 //!
-//! Each option sets the directive that means the same. Any of them but `-v` also makes the node behave as
-//! memcached does wherever no directive says otherwise: see [`finish`].
+//! Each option sets the directive that means the same. A node that stands in for memcached ([`Origins`]) also
+//! gets memcached's defaults: see [`finish`].
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -60,6 +60,58 @@ pub(super) struct Pending {
     /// The value of `-p`.
     port: Option<i64>,
     has_tls: bool,
+}
+
+/// Where something was given. A file says more about what a node is than its command line does.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    #[default]
+    Nowhere,
+    CommandLine,
+    File,
+}
+
+impl Origin {
+    fn of(place: &Place) -> Origin {
+        if matches!(place, Place::CommandLine) { Origin::CommandLine } else { Origin::File }
+    }
+}
+
+/// Tells a node that stands in for memcached from one that only borrows an option, as in `shoal redis.conf -d`.
+/// memcached's defaults evict keys and open the node to all, so the latter must not get them.
+#[derive(Default)]
+pub(super) struct Origins {
+    directives: Origin,
+    /// Of `-m`, `-p` and `-s`, which describe memcached's service, and not just a process.
+    service: Origin,
+}
+
+impl Origins {
+    /// Notes a directive, unless memcached's users have it too: in Debian's file, or in that of the image.
+    pub(super) fn note_directive(&mut self, place: &Place, words: &[String]) {
+        if words[0] != "logfile" && !["bind * -::*", "protected-mode no"].contains(&words.join(" ").as_str())
+        {
+            self.directives = self.directives.max(Origin::of(place));
+        }
+    }
+
+    /// Notes the name of the server that the arguments were written for.
+    pub(super) fn note_program(&mut self, name: &str) {
+        match name {
+            "shoal" => {}
+            "memcached" => self.service = Origin::File,
+            _ => self.directives = Origin::File,
+        }
+    }
+
+    /// Whether options on the command line can no longer make the node stand in for memcached.
+    pub(super) fn excludes_memcached(&self) -> bool {
+        self.directives > self.service.max(Origin::CommandLine)
+    }
+
+    fn is_memcached(&self) -> bool {
+        self.service >= self.directives
+    }
 }
 
 /// Whether `name` is the long name of an option, and not that of a directive.
@@ -131,6 +183,9 @@ pub(super) fn apply_line(config: &mut Config, place: &Place, line: &str) -> Resu
 
 /// Applies one option.
 pub(super) fn apply(config: &mut Config, place: &Place, (letter, value): &Given) -> Result<(), Error> {
+    if "mps".contains(*letter) {
+        config.origins.service = config.origins.service.max(Origin::of(place));
+    }
     set(config, *letter, value).map_err(|reason| {
         let name = format!("-{letter}");
         // Users of redis-cli give a password with `-a`.
@@ -193,11 +248,28 @@ fn set(config: &mut Config, letter: char, value: &str) -> Result<(), Reason> {
         }
         'e' => return Err("there is no memory file: --save keeps the items through a restart".into()),
         _ => {
+            check_ignored(letter, value)?;
             config.ignored.push(format!("-{letter}"));
             return Ok(());
         }
     };
     config.assign(id, &[value])
+}
+
+/// Checks the value of an option that has no effect. It may be a file that the user expects to be read, as in `-f FILE`.
+fn check_ignored(letter: char, value: &str) -> Result<(), Reason> {
+    let (is_valid, expected) = match letter {
+        'f' => (value.parse().is_ok_and(|factor: f64| factor > 1.0), "a growth factor above 1"),
+        'n' | 'N' | 'R' | 'U' => (value.parse::<u32>().is_ok(), "a number"),
+        'B' => (["ascii", "binary"].contains(&value), "auto, ascii or binary"),
+        'D' => (value.len() == 1, "one character"),
+        _ => return Ok(()),
+    };
+    if is_valid { Ok(()) } else { Err(misplaced_file(expected)) }
+}
+
+fn misplaced_file(expected: &str) -> Reason {
+    format!("this option of memcached takes {expected}. To read a file, name it first: shoal FILE").into()
 }
 
 /// Applies one of the options after `-o`.
@@ -226,6 +298,7 @@ fn set_extended(config: &mut Config, option: &str) -> Result<(), Reason> {
         (name, _) if name.starts_with(['!', '-', '@']) => {
             return Err("ssl_ciphers needs colons between its parts".into());
         }
+        (name, _) if name.contains(['.', '/', '\\']) => return Err(misplaced_file("names of settings")),
         (name, _) => {
             config.ignored.push(format!("-o {}", name_in(name)));
             return Ok(());
@@ -259,19 +332,20 @@ fn address(word: &str) -> Result<(String, Option<u16>), Reason> {
 }
 
 /// Completes the configuration once everything is read, if it has options of memcached.
-///
-/// The node holds 64 MB and evicts, and has no port for Redis clients, unless directives say otherwise. Without
-/// such a port it is as open as memcached: to other machines, and on all addresses unless `-l` names some.
 pub(super) fn finish(config: &mut Config) -> Result<(), Error> {
     let Some(pending) = config.memcached.take() else { return Ok(()) };
-    listen(config, &pending).map_err(|reason| Error::Conflict(format!("-l: {reason}")))?;
-    config.preset(id::MAXMEMORY, "64mb");
-    config.preset(id::MAXMEMORY_POLICY, "allkeys-adaptive");
-    config.preset(id::PORT, "0");
-    let is_memcached_only = config.int(id::PORT) == 0 && config.int(id::TLS_PORT) == 0;
-    if is_memcached_only {
-        config.preset(id::BIND, "* -::*");
-        config.preset(id::PROTECTED_MODE, "no");
+    let is_memcached = config.origins.is_memcached();
+    let has_socket = !config.text(id::MEMCACHED_UNIXSOCKET).is_empty();
+    // Otherwise the port stays unnamed, so that it is closed beside a node's TLS.
+    if is_memcached
+        || has_socket
+        || pending.has_tls
+        || pending.addresses.iter().any(|(_, port)| port.is_some())
+    {
+        listen(config, &pending).map_err(|reason| Error::Conflict(format!("-l: {reason}")))?;
+    }
+    if is_memcached {
+        preset_defaults(config);
     }
     if pending.has_tls {
         config.preset(id::TLS_KEY_FILE, &config.text(id::TLS_CERT_FILE));
@@ -279,10 +353,23 @@ pub(super) fn finish(config: &mut Config) -> Result<(), Error> {
             config.preset(id::TLS_AUTH_CLIENTS, "no");
         }
     }
-    if !config.text(id::MEMCACHED_UNIXSOCKET).is_empty() {
+    if has_socket {
         config.preset(id::UNIXSOCKETPERM, "700");
     }
     Ok(())
+}
+
+/// Has the node hold 64 MB and evict, without a port for Redis clients, unless directives say otherwise. Without
+/// such a port it is as open as memcached: to other machines, and on all addresses unless `-l` names some.
+fn preset_defaults(config: &Config) {
+    config.preset(id::MAXMEMORY, "64mb");
+    config.preset(id::MAXMEMORY_POLICY, "allkeys-adaptive");
+    config.preset(id::PORT, "0");
+    config.preset(id::SAVE, "");
+    if config.int(id::PORT) == 0 && config.int(id::TLS_PORT) == 0 {
+        config.preset(id::BIND, "* -::*");
+        config.preset(id::PROTECTED_MODE, "no");
+    }
 }
 
 /// Sets the ports that `-l`, `-p`, `-s` and `-Z` give together.

@@ -43,6 +43,7 @@ pub(super) fn is_reason(reason: &str) -> bool {
 /// refused where TLS is set up.
 pub(super) fn check(directive: Id, value: &Value) -> Result<(), &'static str> {
     let reason = match directive.name() {
+        "tls-cluster" if *value == Value::Number(0) => return Ok(()),
         name if !HAS_TLS && (name.starts_with("tls-") || directive == id::MEMCACHED_TLS_PORT) => NO_TLS,
         name if !HAS_ADMIN && name.starts_with("admin-") => NO_ADMIN,
         "compression" if !HAS_COMPRESSION => NO_COMPRESSION,

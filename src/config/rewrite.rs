@@ -95,8 +95,12 @@ impl Config {
     fn differing(&self, other: &Config) -> VecSet<Id> {
         let (own, others) = (self.texts.read(), other.texts.read());
         let is_from_outside = |id: Id| self.from_outside.contains(&(id, own[id.place()].clone()));
+        // A gateway would not start with its cluster's values of these.
+        let is_of_members = |id: Id| self.flag(id::GATEWAY) && super::persistence::DIRECTIVES.contains(&id);
         Id::all()
-            .filter(|&id| self.value(&own, id) != other.value(&others, id) && !is_from_outside(id))
+            .filter(|&id| {
+                self.value(&own, id) != other.value(&others, id) && !is_from_outside(id) && !is_of_members(id)
+            })
             .collect()
     }
 

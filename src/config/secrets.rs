@@ -1,16 +1,37 @@
 //! Secrets from outside the configuration: a line `NAME-file PATH`, or the variables `SHOAL_NAME` and `SHOAL_NAME_FILE`.
 //!
 //! This works for each sensitive directive. No error shows a secret, and CONFIG REWRITE copies none into the file.
+//! The placeholders of the manual are no secrets, and are refused.
 
 use super::encoding::{plain, to_text};
 use super::table::Id;
-use super::{Config, file};
+use super::{Config, file, id};
 use crate::error::Error;
 use std::io::Read;
 use std::path::Path;
 
 /// A longer file is not meant as a secret.
 const MAX_FILE_BYTES: u64 = 64 << 10;
+
+/// Fails if `value` is a placeholder of the manual or the examples, and would let all their readers in.
+///
+/// `cluster-secret-previous` and `user` lines take one, so that a cluster that runs with it can change over.
+pub(super) fn check_unpublished(id: Id, value: &[u8]) -> Result<(), &'static str> {
+    let is_published = value.trim_ascii().eq_ignore_ascii_case(b"change-me");
+    if id == id::CLUSTER_SECRET && (is_published || value == b"SECRET") {
+        Err(
+            "this is the manual's placeholder, which everybody knows. Use a secret from `openssl rand -hex 24`. If the \
+             other nodes still run with the placeholder, give it as cluster-secret-previous until all have the new one",
+        )
+    } else if id == id::REQUIREPASS && is_published {
+        Err(
+            "this is the manual's placeholder, which everybody knows. Use a password from `openssl rand -hex 24`. \
+             docs/security.md says how to keep both while clients change over",
+        )
+    } else {
+        Ok(())
+    }
+}
 
 /// The directive that a line with this `name` reads from a file.
 pub(super) fn read_by(name: &str) -> Option<Id> {

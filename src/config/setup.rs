@@ -3,7 +3,8 @@
 use super::table::Id;
 use super::value::Reason;
 use super::{
-    Config, NO_CLUSTER_PORT, PORTS, encoding, file, id, memcached, optional, parse, parse_given, to_bytes,
+    Config, NO_CLUSTER_PORT, PORTS, encoding, file, id, memcached, optional, parse, parse_given, secrets,
+    to_bytes,
 };
 use crate::error::{Error, Place};
 use crate::os;
@@ -49,6 +50,10 @@ impl Config {
             optional::check(id, &self.value(&self.texts.read(), id))
                 .map_err(|reason| Error::Conflict(format!("{}: {reason}", id.name())))?;
         }
+        for id in Id::all().filter(|id| id.row().sensitive) {
+            secrets::check_unpublished(id, self.text(id).as_bytes())
+                .map_err(|reason| Error::Conflict(format!("{}: {reason}", id.name())))?;
+        }
         if self.flag(id::CLUSTER_ENABLED) && !self.text(id::REPLICAOF).is_empty() {
             return Err(Error::Conflict("replicaof directive not allowed in cluster mode".into()));
         }
@@ -82,8 +87,9 @@ impl Config {
                 self.flag(id::WITNESS),
                 "a witness votes and a gateway does not, so a node cannot be both",
             ),
-            (id::SAVE, is_set(id::SAVE), NO_DATA),
-            (id::APPENDONLY, self.flag(id::APPENDONLY), NO_DATA),
+            // A change is meant for the cluster.
+            (id::SAVE, change.is_none() && self.is_named(id::SAVE) && is_set(id::SAVE), NO_DATA),
+            (id::APPENDONLY, change.is_none() && self.flag(id::APPENDONLY), NO_DATA),
             // Whoever sends this means the data, and would only limit the gateway's requests.
             (
                 id::MAXMEMORY,

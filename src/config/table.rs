@@ -104,7 +104,7 @@ pub struct Row {
     /// Whether CONFIG GET returns the directive only for its exact name. The reference file omits it.
     pub hidden: bool,
     /// Whether setting the current value again counts as a change: the value names a file whose contents may
-    /// have changed, or is a password that another node may have replaced.
+    /// have changed, or another node may have another one.
     pub reload: bool,
     /// Whether the directive is accepted, validated and stored, but has no effect.
     pub inert: bool,

@@ -170,7 +170,7 @@ fn defaults_are_those_of_a_single_node_on_loopback() {
         ("memcached-port", "11211"),
         ("maxmemory", "0"),
         ("maxmemory-policy", "noeviction"),
-        ("save", ""),
+        ("save", "3600 1 300 100 60 10000"),
         ("protected-mode", "yes"),
         ("client-output-buffer-limit", "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60"),
         ("latency-tracking-info-percentiles", "50 99 99.9"),

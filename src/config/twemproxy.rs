@@ -229,6 +229,7 @@ fn apply(config: &mut Config, mut pools: Vec<Pool>) -> Result<(), String> {
     config.preset(id::DATABASES, &caches.iter().map(|cache| cache.db + 1).max().unwrap_or(1).to_string());
     config.preset(id::PORT, "0");
     config.preset(id::MEMCACHED_PORT, "0");
+    config.preset(id::SAVE, "");
     // Clients of RESP can reconfigure the node, which those of twemproxy cannot.
     if caches.iter().all(|cache| cache.port == 0)
         && config.int(id::PORT) == 0

@@ -402,6 +402,14 @@ impl Config {
         self.upstreams_with(&self.named_caches(), |_| None)
     }
 
+    /// Whether a node with these [`Config::upstreams`] is a proxy. One with only some caches in proxy mode is none, unless new
+    /// connections begin in one.
+    pub(crate) fn is_proxy_of(&self, upstreams: &[Option<Settings>]) -> bool {
+        let is_proxied = |db: &Option<Settings>| db.as_ref().is_some_and(|it| it.mode != Mode::Warm);
+        upstreams.first().is_some_and(is_proxied)
+            || self.choice(id::UPSTREAM_MODE) == "proxy" && upstreams.iter().any(is_proxied)
+    }
+
     /// The set of databases whose caches say `upstream=none`.
     pub(crate) fn without_upstream(&self) -> u64 {
         let caches = self.named_caches();

@@ -3,8 +3,8 @@
 //! Forwarding a request costs less than running it, so a node could take in far more than the others finish. That backlog would lie in
 //! the links, ahead of replication. Here it lies in the connections, which read no further, so that TCP holds their clients back.
 //!
-//! While clients time out, the newest input goes first (Maurer, "Fail at Scale", 2015). In the order of arrival, each would get its
-//! turn just before its client gives up.
+//! While readers time out, the newest reads go first (Maurer, "Fail at Scale", 2015). In the order of arrival, each would get its
+//! turn just before its client gives up. Writes keep that order: they run in any case, and must not undo later ones.
 
 mod window;
 
@@ -22,7 +22,7 @@ use window::{Ticket, Window};
 
 /// The length of the window's periods, in ns. It grows with the length of leases, as round trips do.
 const PERIOD_NS: u64 = 250_000_000;
-/// While the newest go first, one in so many turns is the oldest's, if it has waited twice as long as the last client that timed out.
+/// While the newest go first, one in so many turns is the oldest's, if it writes or has waited twice as long as the last client that timed out.
 const TURNS_PER_OLDEST: u32 = 4;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,6 +50,7 @@ pub(super) struct Admission {
 
 struct Waiter {
     weight: u32,
+    only_reads: bool,
     since_ns: u64,
     admitted: oneshot::Sender<Ticket>,
 }
@@ -71,9 +72,11 @@ impl Admission {
         while let Some(oldest) = line.front()
             && window.has_room()
         {
-            let is_patient = self.worker.state.cluster.now_ns() - oldest.since_ns > 2 * self.timeout_ns.get();
+            let waited_ns = self.worker.state.cluster.now_ns() - oldest.since_ns;
+            let is_patient = !oldest.only_reads || waited_ns > 2 * self.timeout_ns.get();
+            let may_overtake = window.is_shedding() && line.back().is_some_and(|newest| newest.only_reads);
             self.turns.set((self.turns.get() + 1) % TURNS_PER_OLDEST);
-            let next = if window.is_shedding() && !(is_patient && self.turns.get() == 0) {
+            let next = if may_overtake && !(is_patient && self.turns.get() == 0) {
                 line.pop_back()
             } else {
                 line.pop_front()
@@ -122,13 +125,14 @@ impl Connection {
         self.worker.state.cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
         let since_ns = self.worker.state.cluster.now_ns();
         let (admitted, mut ticket) = oneshot::channel();
-        admission.line.borrow_mut().push_back(Waiter { weight, since_ns, admitted });
+        let only_reads = self.only_reads();
+        admission.line.borrow_mut().push_back(Waiter { weight, only_reads, since_ns, admitted });
         admission.let_in();
         if !admission.is_swept.replace(true) {
             spawn_local(Rc::clone(admission).sweep());
         }
         self.entry = Entry::None;
-        if let Some(Ok(ticket)) = self.unless_abandoned(&mut ticket).await {
+        if let Some(Ok(ticket)) = self.unless_abandoned(only_reads, &mut ticket).await {
             self.entry = Entry::Admitted(Rc::clone(admission), ticket);
             return;
         }

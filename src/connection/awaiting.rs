@@ -12,12 +12,14 @@ use crate::engine::client::{Ending, ReplyMode};
 use crate::engine::place::forwarded::{Forwarded, Target};
 use crate::engine::place::upstream::Proxied;
 use crate::engine::record;
+use crate::engine::run::walk;
 use crate::engine::settle::Conditions;
 use crate::engine::settle::unconfirmed::{Answered, Revised};
 use crate::engine::table::command::Merge;
 use crate::memory::{self, Copies};
 use crate::process::uptime_ns;
 use crate::routing;
+use crate::state::clients::client_flag;
 use crate::state::cluster::unknown::Cause;
 use crate::state::unix_ms;
 use crate::upstream;
@@ -39,6 +41,9 @@ use tokio::io::ReadBuf;
 
 /// The end of the reply to a change that ran just before the log failed.
 const UNLOGGED: &str = "; the command may have run, but is not on disk\r\n";
+/// The reply to changes among which is a deletion that only this process knows of.
+const UNDELETED: &[u8] =
+    b"-UNKNOWN upstream: the command has run, but a server has missed a deletion, which a crash would undo\r\n";
 /// How often a client that is blocked at an upstream server counts as active; less than any `timeout`.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -116,17 +121,26 @@ impl Connection {
                 .await;
         }
         let shared = Arc::clone(&self.client.shared);
-        // A blocked client is not idle.
+        // A blocked client is not idle, and a node that stops does not wait for it.
         let stays_active = async {
             while !shared.is_closed() {
                 shared.active_ms.store(unix_ms(), Ordering::Relaxed);
                 tokio::time::sleep(ACTIVE_INTERVAL).await;
+                shared.set_flag(client_flag::FINISHES, false);
             }
         };
         let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+        let began = Instant::now();
+        let is_gone = async {
+            if until_closed(&mut self.stream, &mut self.input, |input| input.len() <= limit).await {
+                // The client may still read, and only time tells whether the server has blocked the request.
+                let grace = if self.input.is_empty() { abandoned::MIN_WAIT } else { walk::GRACE };
+                tokio::time::sleep_until((began + grace).into()).await;
+            }
+        };
         let is_there = tokio::select! {
             () = upstream::proxy::answer(worker, &mut self.client, session, proxied, &mut self.output) => true,
-            () = until_closed(&mut self.stream, &mut self.input, |input| input.len() <= limit) => false,
+            () = is_gone => false,
             () = stays_active => false,
         };
         if !is_there {
@@ -190,7 +204,11 @@ impl Connection {
             *until = Instant::now() + REQUEST_TIMEOUT;
         }
         let unlogged = self.worker.state.log.refusal().map(|refusal| format!("-{refusal}{UNLOGGED}"));
-        let unknown = if arrived.is_none() { routing::UNCONFIRMED } else { routing::UNKNOWN };
+        let unknown = match arrived {
+            None => routing::UNCONFIRMED,
+            Some(false) if is_alone && waits.has_receipts() => UNDELETED,
+            Some(_) => routing::UNKNOWN,
+        };
         self.revise(answered, unlogged.as_ref().map_or(unknown, String::as_bytes), may_ask);
         cut_off::let_go(&self.worker.state, &mut self.client);
     }
@@ -329,16 +347,16 @@ fn noting_input<T>(
     })
 }
 
-/// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts.
+/// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts. Returns true in the first case.
 pub(super) async fn until_closed(
     stream: &mut Stream,
     input: &mut Vec<u8>,
     may_go_on: impl Fn(&Vec<u8>) -> bool,
-) {
+) -> bool {
     while may_go_on(input) {
         // The input grows, and is parsed at once later.
         if input.len() > memory::SMALL_BYTES && !memory::fits(Copies::Message, input.len()) {
-            return;
+            break;
         }
         let start = input.len();
         let read = poll_fn(|task| {
@@ -348,7 +366,8 @@ pub(super) async fn until_closed(
             stream.poll_read(task, &mut buf).map_ok(|()| input.extend_from_slice(buf.filled()))
         });
         if read.await.is_err() || input.len() == start {
-            return;
+            return true;
         }
     }
+    false
 }

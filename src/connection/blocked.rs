@@ -1,5 +1,6 @@
 //! A connection whose request may block: it gets its pushes meanwhile, and what was taken for it before it closes.
 
+use super::abandoned::MIN_WAIT;
 use super::awaiting::until_closed;
 use super::socket::Stream;
 use super::{Connection, note_too_much};
@@ -17,11 +18,12 @@ use crate::worker::{Worker, mail};
 use shoal_protocol::resp::Output;
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tokio::time::{Sleep, sleep_until};
 
 /// How long a connection that is to close waits for the answer to an attempt, which may have taken something.
 const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,6 +60,7 @@ impl Connection {
         };
         let (mut ending, _waits) = (client.ending, WaitElsewhere::begin(&shared));
         let mut gate = (client.login != Login::Exempt).then_some(AttemptGate { wait: None });
+        let mut departure = Departure { due: Instant::now() + MIN_WAIT, timer: None };
         let mut answered = {
             let mut answer = routing::answer_blocking(worker, client, flight.take(), until);
             let answered = poll_fn(|task| {
@@ -68,9 +71,14 @@ impl Connection {
                 if is_alone {
                     ending = ending.max(pass_pushes(worker, &shared, stream, (&mut pushes, output), task));
                 }
-                let is_over = ending != Ending::No
-                    || shared.is_closed()
-                    || pin!(until_closed(stream, input, may_go_on)).poll(task).is_ready();
+                let is_over = ending != Ending::No || shared.is_closed() || {
+                    let end = pin!(until_closed(stream, input, may_go_on)).poll(task);
+                    match end {
+                        Poll::Ready(true) => departure.is_final(&shared, input, task),
+                        Poll::Ready(false) => true,
+                        Poll::Pending => false,
+                    }
+                };
                 if is_over { Poll::Ready(None) } else { Poll::Pending }
             })
             .await;
@@ -111,6 +119,24 @@ impl Connection {
         if self.client.ending != Ending::Now && self.flush() == Turn::AwaitNodes {
             self.await_nodes().await;
         }
+    }
+}
+
+/// Decides whether a request ends with its client's input. That client may have gone, or closed only its sending direction.
+struct Departure {
+    /// From when on the first attempt counts as held up, as by a failover.
+    due: Instant,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Departure {
+    /// True once the request has to wait for a key, as in Redis. An attempt that is held up is withdrawn too, so that it takes no
+    /// job for nobody, unless the `input` has further requests.
+    fn is_final(&mut self, client: &ClientShared, input: &[u8], task: &mut Context<'_>) -> bool {
+        let due = self.due;
+        let timer = || Box::pin(sleep_until(due.into()));
+        !client.has_flag(client_flag::PROCEEDS)
+            || input.is_empty() && self.timer.get_or_insert_with(timer).as_mut().poll(task).is_ready()
     }
 }
 
@@ -183,7 +209,8 @@ fn pass_pushes<'a>(
                 super::note_sent(worker, shared, sent);
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            _ => return Ending::Now,
+            // The client reads no more, but its requests still run.
+            _ => output.advance(output.len()),
         }
     }
     shared.figures.output.store(output.len(), Ordering::Relaxed);
@@ -197,13 +224,13 @@ impl WaitElsewhere<'_> {
     fn begin(client: &ClientShared) -> WaitElsewhere<'_> {
         // An unblock that came too late for the last request must not affect this one.
         let _ = client.take_unblock();
-        client.set_flag(client_flag::WAITS_ELSEWHERE, true);
+        client.set_flag(client_flag::WAITS_ELSEWHERE | client_flag::PROCEEDS, true);
         WaitElsewhere(client)
     }
 }
 
 impl Drop for WaitElsewhere<'_> {
     fn drop(&mut self) {
-        self.0.set_flag(client_flag::WAITS_ELSEWHERE, false);
+        self.0.set_flag(client_flag::WAITS_ELSEWHERE | client_flag::PROCEEDS, false);
     }
 }

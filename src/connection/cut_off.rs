@@ -18,6 +18,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// How often connections are closed. It also slows down the clients that keep coming back.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// At a node without a lease, the requests of a client that has hung up are dropped once they have waited so long.
+const LATE_MS: i64 = 2000;
+
 /// How long a node that has woken takes to accept the connections that were made during its freeze.
 const BACKLOG_TIME: Duration = Duration::from_millis(250);
 /// A connection that was used more recently than this has not been through a long freeze.
@@ -33,7 +36,10 @@ pub(crate) async fn run(state: Arc<State>) {
         close_after_freeze(&state);
         let cut_off_for = absence.look(&state);
         if absence.exceeds_a_lease(&state) {
-            for client in of_the_cluster(&state).filter(|client| client.has_hung_up()) {
+            // A request that has waited less would not be late if the lease came back now.
+            let is_late =
+                |client: &ClientShared| unix_ms() - client.active_ms.load(Ordering::Relaxed) > LATE_MS;
+            for client in of_the_cluster(&state).filter(|client| is_late(client) && client.has_hung_up()) {
                 client.set_flag(client_flag::GAVE_UP, true);
             }
         }

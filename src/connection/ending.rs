@@ -8,10 +8,12 @@ use crate::engine::client::Ending;
 use crate::engine::run::{blocking, multi};
 use crate::engine::settle::messages;
 use crate::process::uptime_ns;
-use crate::state::clients::limits;
+use crate::state::clients::{client_flag, limits};
 use crate::worker::mail;
 use std::future::poll_fn;
 use std::io;
+use std::num::NonZeroU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::ReadBuf;
 use tokio::time::timeout;
@@ -22,6 +24,26 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Connection {
+    /// Finds out whether all that has arrived has run, as its client reads no more or its node stops. Call this between turns.
+    #[cold]
+    pub(super) fn look_for_rest(&mut self) {
+        let shared = &self.client.shared;
+        let is_all_read = self.has_ended || !self.stream.has_unread();
+        self.has_ended |= is_all_read && self.client.is_lost;
+        if !shared.has_flag(client_flag::FINISHES) || shared.has_flag(client_flag::PROCEEDS) {
+            return;
+        }
+        // A client that keeps sending must not keep the node from stopping.
+        let read = shared.figures.net_in.load(Ordering::Relaxed);
+        let latest = || NonZeroU64::MIN.saturating_add(read).saturating_add(self.stream.max_unread() as u64);
+        let finish_at = self.finish_at.unwrap_or_else(latest);
+        let is_finished = is_all_read || read >= finish_at.get() || self.waits();
+        self.finish_at = (!is_finished).then_some(finish_at);
+        if is_finished {
+            shared.set_flag(client_flag::FINISHES, false);
+        }
+    }
+
     /// Sends the last replies of a connection that this node closes, as long as the client reads them.
     pub(super) async fn drain(&mut self) {
         if self.client.request.blocked.is_some() {

@@ -15,6 +15,7 @@ use crate::memory::{self, Copies};
 use crate::os::AsyncLocalStream;
 use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
+use crate::state::cluster::protection::requires_certificates;
 use crate::state::unix_ms;
 use crate::text::number::parse_i64;
 use crate::worker::Worker;
@@ -242,8 +243,13 @@ impl Destination {
             address: Address { host: migration.host.clone(), port },
             source: worker.state.config.text(id::BIND_SOURCE_ADDR),
             login: migration.login.clone(),
-            // As in Redis, `tls-cluster` covers keys that are moved.
-            tls: worker.state.cluster.tls().map(|tls| tls.connector),
+            // As in Redis, `tls-cluster yes` covers keys that are moved. The target need not be a node, so `auto` does not.
+            tls: worker
+                .state
+                .cluster
+                .tls()
+                .filter(|_| requires_certificates(&worker.state.config))
+                .map(|tls| tls.connector),
             timeout: migration.timeout,
         };
         client::Client::connect(&endpoint).await.map(Destination).map_err(failed)

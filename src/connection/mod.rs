@@ -5,6 +5,9 @@
 //! anything, and no lock is held across an await.
 //!
 //! Invariant: a connection with unsent output never waits for input alone.
+//!
+//! What has arrived runs, even if the client has gone. The exceptions are requests behind one that is blocked or paused, as in
+//! Redis, reads that have timed out (`abandoned.rs`), and what a node without a lease could only run late (`cut_off.rs`).
 
 mod abandoned;
 mod admission;
@@ -42,6 +45,7 @@ use crate::routing::network;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::memcache::watchers::Topic;
+use crate::state::snapshots::Job;
 use crate::state::stats::requests::Service;
 use crate::state::unix_ms;
 use crate::upstream::proxy::Session;
@@ -55,6 +59,7 @@ use shoal_protocol::resp::{Mark, Output};
 use socket::Stream;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
+use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -100,6 +105,8 @@ pub struct Connection {
     entry: Entry,
     /// Whether the client has closed its sending direction, but may still read.
     has_ended: bool,
+    /// While its node stops, the count of input bytes that includes all that had arrived by then.
+    finish_at: Option<NonZeroU64>,
     /// Whether it waits for a batch, is part of one, or is parked.
     is_joined: bool,
     /// Wakes the connection's task.
@@ -181,6 +188,7 @@ impl Connection {
             held_ms: 0,
             entry: Entry::None,
             has_ended: false,
+            finish_at: None,
             is_joined: false,
             waker: Waker::noop().clone(),
             next: None,
@@ -371,6 +379,8 @@ impl Connection {
             // A stream of data has no reply whose time would mean anything.
             if matches!(errand, BackgroundJob::Follow(_) | BackgroundJob::Export) {
                 self.client.stopwatch.service = None;
+            } else if !matches!(errand, BackgroundJob::Snapshot(Job::Stop(_))) {
+                self.client.shared.set_flag(client_flag::PROCEEDS, true);
             }
             match errand {
                 BackgroundJob::Count(request) => {
@@ -432,6 +442,9 @@ impl Connection {
         if self.client.shared.has_mail() {
             return Poll::Ready(Event::Mail);
         }
+        if self.client.is_lost || self.client.shared.has_flag(client_flag::FINISHES) {
+            self.look_for_rest();
+        }
         if !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready() {
             return Poll::Ready(Event::Writable);
         }
@@ -449,11 +462,11 @@ impl Connection {
             }
         }
         if self.has_ended {
-            return if self.output.is_empty() || self.client.request.blocked.is_some() {
-                Poll::Ready(Event::Closed)
-            } else {
-                Poll::Pending
+            let is_over = match self.client.request.blocked {
+                Some(_) => !self.client.shared.has_flag(client_flag::PROCEEDS),
+                None => self.output.is_empty(),
             };
+            return if is_over { Poll::Ready(Event::Closed) } else { Poll::Pending };
         }
         self.stream.poll_read_ready(task).map(|_| Event::Readable)
     }

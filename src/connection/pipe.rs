@@ -75,6 +75,10 @@ impl Pipe {
         ready_if(!buffers.requests.is_empty() || buffers.is_closed, &mut buffers.node, task)
     }
 
+    pub(super) fn unread(&self) -> usize {
+        self.0.lock().requests.len()
+    }
+
     /// Ready when it takes further replies.
     pub(super) fn poll_write_ready(&self, task: &Context<'_>) -> Poll<io::Result<()>> {
         let buffers = &mut *self.0.lock();

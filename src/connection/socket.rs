@@ -6,6 +6,7 @@ use crate::tls::ServerStream;
 use shoal_protocol::resp::Output;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -73,6 +74,34 @@ impl Stream {
         socket
             .poll_peek(task, &mut ReadBuf::new(&mut [0; CLOSE_NOTIFY_BYTES + 1]))
             .map(|peeked| peeked.unwrap_or(0) <= most)
+    }
+
+    /// Whether input has arrived that has not been read. This asks the kernel, as the runtime may not know yet.
+    pub(super) fn has_unread(&self) -> bool {
+        match self {
+            Stream::Tls(encrypted) if encrypted.has_read() => true,
+            Stream::Pipe(pipe) => pipe.unread() > 0,
+            _ => self
+                .socket()
+                .is_some_and(|socket| matches!(socket.peek(&mut [MaybeUninit::uninit()]), Ok(1..))),
+        }
+    }
+
+    /// The most input that can be unread now, in bytes.
+    pub(super) fn max_unread(&self) -> usize {
+        match self {
+            Stream::Pipe(pipe) => pipe.unread(),
+            _ => self.socket().and_then(|socket| socket.recv_buffer_size().ok()).unwrap_or(0),
+        }
+    }
+
+    fn socket(&self) -> Option<SockRef<'_>> {
+        match self {
+            Stream::Tcp(stream) => Some(stream.into()),
+            Stream::Unix(stream) => Some(stream.into()),
+            Stream::Tls(encrypted) => Some(encrypted.socket().into()),
+            Stream::Pipe(_) => None,
+        }
     }
 
     /// Ready when the socket is writable.

@@ -111,7 +111,8 @@ impl Connection {
         match polled {
             // The client may have closed only its sending direction: `nc -N` reads on, and gets all its replies.
             Poll::Ready(Ok(())) => self.has_ended = len == 0,
-            Poll::Ready(Err(_)) => _ = self.lose(),
+            // What has arrived before a reset still runs.
+            Poll::Ready(Err(_)) => (self.has_ended, self.client.is_lost) = (true, true),
             Poll::Pending => {}
         }
         len
@@ -367,8 +368,9 @@ impl Connection {
         if self.client.is_closing() { Turn::Close } else { Turn::Done }
     }
 
-    /// Calls `write` with the socket and the output to send `due` bytes; returns how many it has sent. They are
-    /// counted first, as a client that has read the reply may ask for the figures.
+    /// Calls `write` with the socket and the output to send `due` bytes; returns how many are dealt with. They are
+    /// counted first, as a client that has read the reply may ask for the figures. If the client has gone, they are discarded,
+    /// so that the rest of its input runs.
     #[inline(always)]
     fn write(&mut self, due: usize, write: impl FnOnce(&mut Stream, &Output) -> io::Result<usize>) -> usize {
         let net_out = &self.client.shared.figures.net_out;
@@ -383,7 +385,8 @@ impl Connection {
         stats.output_bytes.add(sent as u64);
         stats.writes.add(u64::from(sent > 0));
         if written.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
-            self.lose();
+            self.client.is_lost = true;
+            return due;
         }
         sent
     }

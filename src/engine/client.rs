@@ -181,7 +181,7 @@ pub struct Client {
 
     /// Whether it is being closed.
     pub ending: Ending,
-    /// Whether it closes because its input can no longer be parsed.
+    /// Whether it closes because its socket has failed, or its input can no longer be parsed.
     pub is_lost: bool,
 }
 

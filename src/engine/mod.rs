@@ -65,7 +65,7 @@ fn call_by_alias(
     prefetched: &Prefetched,
 ) -> Flow {
     let first_db = context.client.shared.first_db();
-    let resolved = match table::rename::resolve_for(&context.state.config, &context.client.caller, args) {
+    let resolved = match table::rename::resolve_for(context.state, &context.client.caller, args) {
         Ok(None) => table::first_db::resolve(first_db, prefetched.row, args),
         Ok(Some(resolved)) => table::first_db::resolve(first_db, None, resolved.as_args()).or(Some(resolved)),
         Err(error) => return admit::reject(context, args, &error),

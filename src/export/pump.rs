@@ -15,11 +15,13 @@ use crate::state::State;
 use crate::state::export::{Feed, Positions};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::recent::EntryId;
+use crate::store::extra::Extra;
 use crate::worker::Worker;
 use crate::worker::tasks::erased;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -190,8 +192,15 @@ impl Pump {
                 self.gaps.remove(&partition);
             }
         }
-        self.feed.leave_out(translator.extras);
-        Ok(())
+        if translator.extras[Extra::FieldLifetimes as usize] > 0
+            && self.feed.is_unproven.load(Ordering::Relaxed)
+        {
+            return Err(
+                "hash fields have got TTLs, and it has not shown that it can hold them: see repl-dialect"
+                    .into(),
+            );
+        }
+        self.feed.leave_out(translator.extras)
     }
 
     /// Pings the follower when that is due. Fails if the feed has ended or is stuck.

@@ -3,6 +3,7 @@
 //! The process that has been followed may remove what it likes. Any other is checked before its keys replace those here.
 //! It is seldom quite empty, as its clients write again at once.
 
+use super::eviction;
 use super::session::{Break, End, Session};
 use super::shard::Shard;
 use super::writer::Writer;
@@ -28,6 +29,9 @@ pub(super) struct Primary {
     began_empty: bool,
     /// `None` if it does not tell.
     keys: Option<u64>,
+    /// The databases that it has keys in, as far as it tells.
+    filled: Vec<usize>,
+    eviction: eviction::Source,
     /// The site that it stands for, if it is Shoal.
     pub(super) site: Option<Site>,
 }
@@ -44,10 +48,8 @@ impl Primary {
         if text("loading") == "1" {
             return Err(ClientError::Refused(b"LOADING the source is loading its data".to_vec()));
         }
-        let listed = info.fields().filter(|(name, _)| name.starts_with("db"));
-        let listed = listed.filter_map(|(_, db)| db.strip_prefix("keys=")?.split(',').next()?.parse().ok());
         let keys = match info.fields().next() {
-            Some(_) => Some(listed.fold(0, u64::saturating_add)),
+            Some(_) => Some(info.key_counts().map(|(_, keys)| keys).fold(0, u64::saturating_add)),
             None => count_keys(client, databases).await?,
         };
         Ok(Primary {
@@ -57,6 +59,8 @@ impl Primary {
             is_replica: text("role") == "slave",
             began_empty: text("rdb_last_load_keys_loaded") == "0" && text("aof_enabled") == "0",
             keys,
+            filled: info.key_counts().map(|(db, _)| db).collect(),
+            eviction: eviction::Source::of(info),
             site: None,
         })
     }
@@ -106,6 +110,12 @@ impl Primary {
         self.keys.map(|keys| keys.saturating_mul(2))
     }
 
+    /// Fails if its keys would become evictable, and has `writer` check the same for databases that it fills later.
+    fn check_eviction(&self, session: &Session, writer: &mut Writer) -> Result<(), End> {
+        writer.eviction = self.eviction;
+        self.eviction.check(&session.state, self.filled.iter().copied()).map_err(End::Stop)
+    }
+
     /// Fails if more than `most` keys here are in these `slots`.
     async fn check(
         &self,
@@ -134,6 +144,7 @@ pub(super) async fn admit(session: &Rc<Session>, shard: &Shard, primary: Primary
     let (session, source) = (Rc::clone(session), session.source().to_string());
     // The link may be dropped at any time, and the writer must not be left with a reply to come.
     let admitted = spawn_local(async move {
+        primary.check_eviction(&session, &mut *session.writer.lock().await)?;
         let record = session.recorder.record().await;
         if let Some(most) = primary.may_replace(&record, &source) {
             let mut writer = session.writer.lock().await;
@@ -167,6 +178,7 @@ pub(super) async fn admit_all(session: &Session, writer: &mut Writer) -> Result<
     let source = session.source().to_string();
     let (primaries, record) = (ask_all(session, deployment).await?, session.recorder.record().await);
     for (primary, slots) in &primaries {
+        primary.check_eviction(session, writer)?;
         if let Some(most) = primary.may_replace(&record, &source) {
             primary.check(session, writer, slots, most).await?;
         }

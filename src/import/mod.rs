@@ -20,6 +20,7 @@ mod caches;
 mod cluster;
 pub mod compare;
 mod doubts;
+mod eviction;
 mod filters;
 mod indexes;
 mod lineage;
@@ -260,7 +261,9 @@ async fn follow(worker: &Rc<Worker>, source: Address) -> Result<&'static str, St
     let probe = async {
         let mut client = Client::connect(&endpoint).await?;
         let info = client.info().await?;
-        standby::greet(state, &mut client, &info).await
+        standby::greet(state, &mut client, &info).await?;
+        let filled = info.key_counts().map(|(db, _)| db);
+        eviction::Source::of(&info).check(state, filled).map_err(|why| Break::End(End::Unfit(why)))
     };
     if let Ok(Err(Break::End(End::Unfit(why)))) = timeout(PROBE_TIMEOUT, probe).await {
         return Err(format!("ERR {why}"));

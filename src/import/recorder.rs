@@ -5,12 +5,11 @@
 
 use super::session::{End, Session};
 use crate::cluster::metadata::Settings;
-use crate::config::id;
+use crate::persistence::jobs;
 use crate::replication::wait_logged;
-use crate::routing::distribute::redefine;
 use crate::state::State;
 use crate::state::import::{Data, Plan, Record};
-use crate::state::snapshots::has_rules;
+use crate::state::snapshots::Purpose;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::cell::Cell;
@@ -53,11 +52,9 @@ pub(super) async fn serve(worker: Rc<Worker>, client: u64, mut requests: mpsc::U
 
 pub(super) async fn store(worker: &Rc<Worker>, has_partial_snapshot: bool) -> Result<(), String> {
     let state = &*worker.state;
-    let starts_from_snapshot =
-        if state.cluster.is_on() { state.expects_snapshots() } else { !state.config.flag(id::APPENDONLY) };
     // Without rules, a snapshot from before the import is somebody's backup.
-    if starts_from_snapshot && (has_rules(&state.config) || has_partial_snapshot) {
-        redefine::save(worker).await?;
+    if !state.wants_log() && (state.relies_on_snapshots() || has_partial_snapshot) {
+        jobs::save_next(worker, Purpose::Background).await?;
     }
     if wait_logged::sync_all(worker).await {
         Ok(())

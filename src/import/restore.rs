@@ -64,6 +64,9 @@ async fn restore(options: Options) -> Result<u8, String> {
     let (shares, gap) = check(&options, skips_unknown).map_err(untouched)?;
     let unserved_indexes: usize = shares.iter().map(|share| share.file.unserved_indexes).sum();
     settings::check(&mut target, &shares).await.map_err(untouched)?;
+    if !options.allows_eviction {
+        settings::check_eviction(&mut target, &shares).await.map_err(untouched)?;
+    }
     settings::apply(&mut target, &shares, options.keeps_existing).await.map_err(untouched)?;
     let (mut loans, mut tally) = (Loans::default(), Tally::default());
     let evicted_before = target.evictions().await?;

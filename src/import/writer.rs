@@ -7,6 +7,7 @@
 //! Invariant: a reply that the source's command did not get ends the session, unless its key is copied again.
 
 use super::doubts::{Doubts, Name, Watch, Watches};
+use super::eviction;
 use super::filters::FilterDefaults;
 use super::indexes::Indexes;
 use super::lineage;
@@ -99,6 +100,7 @@ pub(super) struct Writer {
     /// The streams and Bloom filters that have been copied with DUMP. They change without events.
     pub(super) polled: BTreeMap<Name, Polled>,
     pub(super) doubts: Doubts,
+    pub(super) eviction: eviction::Source,
     pub(super) indexes: Indexes,
     /// By shard.
     pub(super) filter_defaults: BTreeMap<Option<usize>, FilterDefaults>,
@@ -122,6 +124,7 @@ impl Writer {
             admitted: None,
             polled: BTreeMap::new(),
             doubts: Doubts::default(),
+            eviction: eviction::Source::default(),
             indexes: Indexes::default(),
             filter_defaults: BTreeMap::new(),
             refused_caches: None,
@@ -159,7 +162,9 @@ impl Writer {
                 || OTHERS.contains(&command.name)
         };
         let command = table::find(args).ok().map(|row| row.command).filter(is_change);
-        command.map(Verdict::Run).ok_or_else(|| End::Stop(cannot_follow(args)))
+        let command = command.ok_or_else(|| End::Stop(cannot_follow(args)))?;
+        self.eviction.check(&self.state, eviction::filled_by(command, db, args)).map_err(End::Stop)?;
+        Ok(Verdict::Run(command))
     }
 
     /// Begins a command or transaction of the source. A transaction in a cluster takes several round trips, so one

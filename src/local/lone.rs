@@ -137,6 +137,7 @@ impl Server for Lone {
 pub(super) fn preset(config: &Config) {
     config.preset(id::BIND, "127.0.0.1");
     config.preset(id::WORKERS, "1");
+    config.preset(id::SAVE, "");
     for port in client_ports() {
         config.preset(port, "0");
     }

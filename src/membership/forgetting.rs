@@ -10,6 +10,7 @@ use crate::config::id;
 use crate::ordered::VecMap;
 use crate::process::until_due;
 use crate::state::cluster::announced;
+use crate::state::restrictions;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -92,7 +93,8 @@ impl Membership {
     async fn remove_settings_of(&self, node: NodeId) {
         let map = self.map();
         let addresses = announced::TOLD.map(|directive| (announced::setting(directive, node), None));
-        let all = forgetting::leftovers(&map, node).chain(addresses);
+        let all =
+            forgetting::leftovers(&map, node).chain(addresses).chain([restrictions::key(node).entry(None)]);
         let told = all.filter(|(setting, _)| map.settings.contains_key(setting)).collect();
         if let Err(error) = self.propose_here(Change::Set(told)).await {
             tracing::debug!("a change was not made: {error}");

@@ -14,11 +14,13 @@ use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind, news};
 use crate::broadcast::load;
 use crate::cluster::consensus::Voters;
 use crate::cluster::gateways::{self, Listing};
+use crate::cluster::lead::BEHIND_TIMEOUT_NS;
 use crate::cluster::lease;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::config::id;
 use crate::state::cluster::gateways::Applied;
 use crate::state::cluster::nearby::Nearby;
+use crate::state::cluster::protection;
 use crate::state::stats::handover::Counts;
 use crate::worker::tasks::{erased, spawn_local};
 use choice::Choice;
@@ -50,6 +52,8 @@ pub(super) struct Heard {
     /// When a member of its map has last answered, and last sent figures; 0 for never.
     answer_ns: Cell<u64>,
     figures_ns: Cell<u64>,
+    /// When it has last got a new map.
+    map_ns: Cell<u64>,
     /// The counts of requests that members have taken. Locked while more are on their way.
     counts: tokio::sync::Mutex<Counts>,
 }
@@ -153,6 +157,13 @@ impl Membership {
         if let Some(time_ns) = grant.time_ns {
             self.state.borrow_time(time_ns, asked_ns);
         }
+        // A member with a lease is not behind for long, unless the cluster has started from earlier disks.
+        let is_map_old =
+            asked_ns.saturating_sub(self.heard.map_ns.get()) > cluster.stretched_ns(BEHIND_TIMEOUT_NS);
+        if grant.lease_ns.is_ok() && grant.version < cluster.version() && is_map_old {
+            self.start_over().await;
+            return Err("the cluster has gone back to an earlier map".into());
+        }
         if !grant.update.is_empty() {
             self.take_update(decode(&grant.update)?, grant.lease_ns.is_ok()).await?;
         }
@@ -224,12 +235,19 @@ impl Membership {
         news::tell(before, &map);
         super::hash_seed::adopt(&map);
         cluster.protection.note_map(&map, self.id());
+        // Members that are upgraded, or close their plain ports, begin to want TLS while this gateway runs.
+        let has_marks = |map: &Metadata| map.members.keys().any(|node| protection::is_marked(map, *node));
+        if has_marks(before) != has_marks(&map) {
+            self.state.follow_tls(has_marks(&map));
+        }
         cluster
             .note_lease_time(lease::bound_ms(&map).max(self.state.config.int(id::CLUSTER_LEASE_TIME) as u64));
         let zone = self.state.config.text(id::AVAILABILITY_ZONE);
         if !zone.is_empty() {
             cluster.nearby.get_or_init(Nearby::default).follow(&map, &zone);
         }
+        self.state.adopt_restrictions(&map);
+        self.heard.map_ns.set(self.now_ns());
         cluster.publish(Arc::new(map));
         cluster.contact.joined();
     }

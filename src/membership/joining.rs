@@ -17,7 +17,6 @@ use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -38,13 +37,13 @@ enum Tried {
 
 /// Whether joining failed because the node had asked itself.
 fn is_itself(error: &std::io::Error) -> bool {
-    let source = error.get_ref().and_then(|source| source.downcast_ref::<Arc<LinkError>>());
-    source.is_some_and(|error| matches!(**error, LinkError::Itself))
+    matches!(control::cause_of(error), Some(LinkError::Itself))
 }
 
 impl Membership {
     /// Answers another node that wants to join with the cluster's name. A node without a cluster founds one.
     pub(super) async fn prepare(self: &Rc<Self>, asker: &[u8]) -> Result<Vec<u8>, Failure> {
+        self.finish_listening().await;
         let _alone = self.founding.lock().await;
         if let Some(identity) = self.state.cluster.identity().filter(|identity| identity.cluster != 0) {
             return encode(&Prepared::Cluster(identity.cluster, identity.key));
@@ -91,6 +90,7 @@ impl Membership {
         self.state.cluster.extend_lease(self.now_ns() + lease_ns);
         self.state.cluster.turn_on(me.id);
         self.state.cluster.note_founded();
+        self.state.configure_log();
         self.begin(consensus);
         tracing::info!("founded cluster {:016x} as node {}", owner.cluster, me.name());
         Ok(owner)

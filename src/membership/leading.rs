@@ -283,6 +283,7 @@ impl Membership {
         self.leader
             .borrow_mut()
             .delay_rebuilds(delay_ns, self.state.cluster.borrowed.borrowers(self.now_ns()));
+        self.leader.borrow_mut().wait_for_absent(self.state.absence_timeout_s());
         let changes = self.leader.borrow_mut().wants(&map, self.now_ns());
         for change in &changes {
             match change {

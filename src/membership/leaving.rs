@@ -56,6 +56,7 @@ impl Membership {
             () = self.hand_over() => {}
             () = self.state.stopped() => {}
         }
+        crate::server::stopping::finish_requests(&self.state, &self.jobs).await;
         let is_last = !has_successors(&self.state.cluster.map(), self.id());
         crate::export::leaving::await_followers(&self.state, is_last).await;
         // Otherwise its transactions keep their locks on other nodes until these miss it.
@@ -80,8 +81,7 @@ impl Membership {
 
     /// Tells the others that this node goes, and waits until they need nothing of it.
     async fn deregister(&self) {
-        let goodbye = self.with_reconciler(|reconciler, state| reconciler.goodbye(state)).await;
-        let told = self.propose(goodbye).await;
+        let told = self.propose(Change::Down(self.id())).await;
         if let Err(error) = &told {
             tracing::debug!("the others have to find out that this node goes: {error}");
         }
@@ -173,9 +173,9 @@ impl Membership {
 
     /// Describes what of `last` will be on no disk either, if anything.
     fn losses(&self, last: &LastCopies) -> Option<String> {
-        let log = &self.state.log;
-        let is_on_disk =
-            self.state.snapshots.status().saves_at_exit || log.is_complete() && !log.is_failing();
+        // An incomplete log gets its base as the node ends, or makes it fail.
+        let is_logged = self.state.wants_log() && !self.state.log.is_failing();
+        let is_on_disk = is_logged || self.state.snapshots.status().saves_at_exit;
         let mut lost = Vec::new();
         if !last.partitions.is_empty() && !is_on_disk {
             let (count, slots) = (last.partitions.len(), slots_text(last.partitions.clone()));

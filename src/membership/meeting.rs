@@ -63,6 +63,24 @@ impl Membership {
         Ok(())
     }
 
+    /// Adds to the nodes by which this one is to join.
+    pub(super) fn note_seeds(&self, mut more: Vec<String>) -> Result<(), String> {
+        let (mut seeds, path) = (self.met.borrow_mut(), self.dir.join(SEEDS_FILE));
+        more.retain(|seed| !seeds.contains(seed));
+        seeds.extend(more);
+        file::replace(&path, |file| writeln!(file, "{}", seeds.join("\n")))
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+
+    /// Begins to join by those nodes.
+    pub(super) fn join_by_seeds(self: &Rc<Self>) {
+        let this = Rc::clone(self);
+        spawn_local(async move {
+            this.join(&[]).await;
+            this.forget_meetings();
+        });
+    }
+
     /// Removes the file of seeds, as this node is a member now, or alone.
     pub(super) fn forget_meetings(&self) {
         let path = self.dir.join(SEEDS_FILE);
@@ -229,21 +247,11 @@ impl Membership {
                 kept.map_err(|panic| panic.to_string())??;
             }
             let _held = self.hold_if_free().await?;
-            let mut seeds = self.met.borrow_mut();
-            if !seeds.iter().any(|known| known == seed) {
-                seeds.push(seed.into());
-            }
-            let path = self.dir.join(SEEDS_FILE);
-            file::replace(&path, |file| writeln!(file, "{}", seeds.join("\n")))
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+            self.note_seeds(vec![seed.into()])?;
             if !cluster.is_on() {
                 tracing::info!("CLUSTER MEET: this node serves requests again once it has joined by {seed}");
                 self.state.await_cluster(self.id());
-                let this = Rc::clone(self);
-                spawn_local(async move {
-                    this.join(&[]).await;
-                    this.forget_meetings();
-                });
+                self.join_by_seeds();
             }
         }
         let serves = async {

@@ -14,6 +14,7 @@ mod calm;
 mod clocks;
 mod directory;
 mod forgetting;
+mod forking;
 mod gateway;
 pub(crate) mod hash_seed;
 mod joining;
@@ -31,6 +32,7 @@ mod setup;
 mod sponsoring;
 mod users;
 mod watching;
+mod wiped;
 mod zones;
 
 use crate::cluster::consensus::{self, Consensus, Owner};
@@ -49,6 +51,7 @@ use crate::state::clients::client_flag;
 use crate::transport::LOOKUP_TIMEOUT;
 use crate::transport::control::{ControlLinks, Incoming};
 use crate::worker::tasks::{erased, spawn_local};
+use crossbeam::sync::WaitGroup;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use setup::{Setup, probe, set_up};
@@ -59,8 +62,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The kinds of frames on control links, besides those of the Raft group and the parts of large requests.
@@ -103,6 +106,10 @@ mod kind {
     pub const COUNTS: u8 = 0x34;
     /// Asks a member whether a gateway is silent.
     pub const PROBE: u8 = 0x35;
+    /// From a gateway: asks whether the receiver wants links to be encrypted.
+    pub const WANTS_TLS: u8 = 0x36;
+    /// Tells a node without a cluster that it has the address of a missing member.
+    pub const REJOIN: u8 = 0x37;
 }
 
 /// How often a primary checks its replicas while something is in flight.
@@ -115,22 +122,52 @@ const LAST_JOBS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Why a member cannot do what it was asked.
 type Failure = Box<dyn std::error::Error>;
 
-/// Runs a node's membership until the node stops. `clients` are the listeners for clients.
-pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: Arc<Jobs>) {
+/// Runs a node's membership until the node stops. `clients` are the listeners for clients. If there is `workers_wait`, no
+/// worker starts before that is dropped: see [`Setup::may_be_wiped`].
+pub(crate) fn run(
+    state: &Arc<State>,
+    mut setup: Setup,
+    clients: &Listeners,
+    jobs: Arc<Jobs>,
+    mut workers_wait: Option<WaitGroup>,
+) {
+    loop {
+        let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, Arc::clone(&jobs)));
+        if !run_until_fork(&own, &setup, clients, workers_wait.take()) {
+            return;
+        }
+        if let Err(why) = own.start_over_after_fork(&mut setup) {
+            return state.fail(why);
+        }
+    }
+}
+
+/// Returns true if the metadata have forked, and false once the node stops. All tasks have ended then.
+fn run_until_fork(
+    own: &Rc<Membership>,
+    setup: &Setup,
+    clients: &Listeners,
+    workers_wait: Option<WaitGroup>,
+) -> bool {
+    let state = &own.state;
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return state.fail(format!("cannot start the thread for the cluster: {error}")),
+        Err(error) => {
+            state.fail(format!("cannot start the thread for the cluster: {error}"));
+            return false;
+        }
     };
     let local = tokio::task::LocalSet::new();
-    local.block_on(
+    let has_forked = local.block_on(
         &runtime,
         erased(async {
-            let own = Rc::new(Membership::new(Arc::clone(state), &setup, clients, jobs));
-            let body = Rc::clone(&own).run(setup);
             tokio::select! {
-                () = body => {}
+                () = Rc::clone(own).run(setup, workers_wait) => {}
+                () = own.forked() => return true,
                 true = async { state.asked_to_leave().await; state.cluster.is_on() } => {
-                    if !state.cluster.is_gateway() {
+                    if state.cluster.is_gateway() {
+                        crate::server::stopping::finish_requests(state, &own.jobs).await;
+                    } else {
                         own.leave().await;
                     }
                     clients.close();
@@ -150,10 +187,12 @@ pub(crate) fn run(state: &Arc<State>, setup: Setup, clients: &Listeners, jobs: A
             if let Some(consensus) = consensus {
                 let _ = timeout(Duration::from_secs(1), consensus.shutdown()).await;
             }
+            false
         }),
     );
     drop(local);
     runtime.shutdown_timeout(LOOKUP_TIMEOUT);
+    has_forked
 }
 
 /// Closes all client connections, each after its pending requests are answered; otherwise clients would miss
@@ -183,6 +222,10 @@ struct Membership {
     links: ControlLinks,
     incoming: RefCell<Option<UnboundedReceiver<Incoming>>>,
     consensus: RefCell<Option<Consensus>>,
+    /// Notified once there is a `consensus`.
+    has_begun: Notify,
+    /// Whether this process has taken roles from a map.
+    has_had_roles: Cell<bool>,
     /// Its state as a leader.
     leader: RefCell<Leader>,
     timekeeper: RefCell<Timekeeper>,
@@ -190,8 +233,6 @@ struct Membership {
     reconciler: Arc<Mutex<Reconciler>>,
     /// Whether the node is leaving: then it asks for no lease and follows no map.
     is_leaving: Cell<bool>,
-    /// Whether it is loading partitions from its snapshots for a primary.
-    is_loading_spares: Cell<bool>,
     /// When the cluster was last seen not to be calm.
     disturbed_ns: Cell<u64>,
     founding: Mutex<()>,
@@ -210,6 +251,7 @@ struct Membership {
     bootstrap: RefCell<Option<BootstrapState>>,
     /// The nodes by which CLUSTER MEET has asked it to join.
     met: RefCell<Vec<String>>,
+    wiped: wiped::Wiped,
     /// The only recovery in which it takes part, and until when.
     promise: Cell<Option<(u64, Instant)>>,
 }
@@ -249,10 +291,11 @@ impl Membership {
             links,
             incoming: RefCell::new(Some(incoming)),
             consensus: RefCell::default(),
+            has_begun: Notify::new(),
+            has_had_roles: Cell::new(false),
             leader: RefCell::default(),
             reconciler: Arc::new(Mutex::new(reconciler)),
             is_leaving: Cell::new(false),
-            is_loading_spares: Cell::new(false),
             disturbed_ns: Cell::new(0),
             founding: Mutex::default(),
             proposing: tokio::sync::RwLock::default(),
@@ -263,12 +306,13 @@ impl Membership {
             heard: gateway::Heard::default(),
             bootstrap: RefCell::default(),
             met: RefCell::default(),
+            wiped: wiped::Wiped::default(),
             promise: Cell::new(None),
             state,
         }
     }
 
-    async fn run(self: Rc<Self>, setup: Setup) {
+    async fn run(self: Rc<Self>, setup: &Setup, workers_wait: Option<WaitGroup>) {
         self.identify(setup.owner.map_or((0, 0), |owner| (owner.cluster, owner.key)));
         if let Some(mut incoming) = self.incoming.borrow_mut().take() {
             let this = Rc::clone(&self);
@@ -290,10 +334,10 @@ impl Membership {
             });
         }
         if self.state.cluster.is_gateway() {
-            return self.run_gateway(setup.join).await;
+            return self.run_gateway(setup.join.clone()).await;
         }
-        for listener in setup.listeners {
-            match TcpListener::from_std(listener) {
+        for listener in &setup.listeners {
+            match listener.try_clone().and_then(TcpListener::from_std) {
                 Ok(listener) => drop(spawn_local(Rc::clone(&self).listen(listener))),
                 Err(error) => tracing::error!("cannot listen for other nodes: {error}"),
             }
@@ -316,6 +360,8 @@ impl Membership {
             self.join(&setup.join).await;
         } else if setup.owner.is_some() {
             Rc::clone(&self).announce_process(&[]).await;
+        } else {
+            self.begin_alone(workers_wait);
         }
         self.forget_meetings();
         self.return_when_forgotten(&setup.join).await;
@@ -358,6 +404,7 @@ impl Membership {
     fn begin(self: &Rc<Self>, consensus: Consensus) {
         self.state.cluster.protection.note_map(&consensus.metadata().borrow(), self.id());
         *self.consensus.borrow_mut() = Some(consensus);
+        self.has_begun.notify_one();
         spawn_local(Rc::clone(self).watch_calm());
         spawn_local(Rc::clone(self).watch_workers());
         spawn_local(Rc::clone(self).keep_time());

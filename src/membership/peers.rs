@@ -42,6 +42,7 @@ impl Membership {
                 self.jobs.hand_out(Job::Peer { stream, is_relayed });
             }
             Some(Begin::Link { purpose: Purpose::Control, is_relayed }) => {
+                self.wiped.is_called.set(true);
                 let local = stream.local_addr().ok();
                 match transport::admit(&self.state, stream, is_relayed).await {
                     Ok(connection)
@@ -87,6 +88,7 @@ impl Membership {
             _ if self.state.cluster.is_gateway() => Err("not a member".into()),
             kind::SPONSOR => self.sponsor(&sender, &payload),
             kind::REPORT => self.note_gateway(&sender, &payload),
+            kind::WANTS_TLS => encode(&self.state.cluster.tls().is_some()),
             kind::COUNTS => self.take_counts(&payload),
             kind::PROBE => match decode(&payload) {
                 Ok(gateway) => encode(&self.is_silent(gateway).await),
@@ -111,9 +113,10 @@ impl Membership {
             // What an ended process has asked for may arrive late, and would hit its successor.
             kind::PROPOSE if self.is_replaced(peer) => Err("another process has its place".into()),
             kind::PROPOSE => self.answer_proposal(&payload).await,
-            kind::INVENTORY => Rc::clone(&self).answer_inventory(&payload).await,
+            kind::INVENTORY => self.answer_inventory().await,
             kind::INTRODUCE => encode(&self.profile().await),
             kind::INVITE => self.invited(&payload).await,
+            kind::REJOIN => self.rejoin(&payload).await,
             kind::POSITIONS => self.positions(&payload).await,
             kind::QUERIES => self.answer_queries(&payload).await,
             // A copy may have taken its place while it was paused.

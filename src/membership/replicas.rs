@@ -40,6 +40,7 @@ impl Membership {
                 return;
             }
             if map.members.get(&self.id()).is_some_and(|me| me.incarnation == incarnation) {
+                self.has_had_roles.set(true);
                 news::tell(&self.state.cluster.map(), &map);
                 if let Some(host) = self.wider_host(&map) {
                     self.me.borrow_mut().host = host;

@@ -7,6 +7,7 @@ use crate::cluster::metadata::{Member, NodeId};
 use crate::command::server::shared_settings;
 use crate::config::{Config, id};
 use crate::error::Error;
+use crate::persistence::start;
 use crate::server::listeners::{self, Unavailable};
 use crate::state::State;
 use crate::state::cluster::awaited::new_incarnation;
@@ -31,6 +32,11 @@ impl Setup {
     /// The cluster of which the node is a member, as its directory says.
     pub(crate) fn cluster(&self) -> Option<u64> {
         self.owner.map(|owner| owner.cluster)
+    }
+
+    /// Whether the node may be a founder that has lost its `dir`, and has to listen for its cluster before it serves: see `wiped.rs`.
+    pub(crate) fn may_be_wiped(&self, state: &State) -> bool {
+        !state.cluster.is_on() && !self.listeners.is_empty() && !start::has_files(&state.config)
     }
 }
 

@@ -83,6 +83,11 @@ impl Membership {
         if cluster.is_gateway() || !is_gateway(link.peer().node) || !cluster.is_known_to(&cluster.map()) {
             return Err("that node is no member of a cluster yet".into());
         }
+        // A gateway serves by the first map that it gets.
+        let is_new = !wanted.known.has_history_of(&Known::of(&cluster.map()));
+        if is_new && self.state.unannounced_restrictions(&cluster.map()).is_some() {
+            return Err("the member that was asked is starting".into());
+        }
         let lease_ns = self.lease_for_gateway().map_err(String::from);
         cluster.gateways.note_lease(link, wanted.applied, lease_ns.as_ref().copied().unwrap_or(0), now_ns);
         // Whoever changes the users after this waits for the lease above.

@@ -8,7 +8,6 @@ use crate::config::{Config, id, to_bytes};
 use crate::error::Error;
 use crate::server::free_port::{FreePort, reachable};
 use crate::state::State;
-use crate::state::snapshots::has_rules;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use std::fmt;
 use std::net::SocketAddr;
@@ -121,7 +120,8 @@ impl Builder {
         }
     }
 
-    /// Saves a snapshot so often if keys have changed, and at the [`shutdown`](Node::shutdown). This needs a [`dir`](Builder::dir).
+    /// Saves a snapshot so often if keys have changed, and at the [`shutdown`](Node::shutdown). A member of a cluster gets a log
+    /// instead of that last one. This needs a [`dir`](Builder::dir).
     pub fn snapshot_every(self, interval: Duration) -> Builder {
         self.set("save", format!("{} 1", interval.as_secs().clamp(1, i32::MAX as u64)))
     }
@@ -253,9 +253,10 @@ fn choose_ports(config: &mut Config, directive: Id) -> Result<Vec<FreePort>, Err
 /// Checks the `config`, and gives it the defaults of a guest.
 fn complete(mut config: Config, has_host: bool) -> Result<Config, Error> {
     config.check()?;
+    config.preset(id::SAVE, "");
     let is_member = is_member(&config);
     if !config.is_named(id::DIR) {
-        if is_member || has_rules(&config) || config.flag(id::APPENDONLY) {
+        if is_member || config.has_save_rules() || config.flag(id::APPENDONLY) {
             return Err(Error::Conflict(
                 "a node that saves data or is part of a cluster needs a `dir`".into(),
             ));

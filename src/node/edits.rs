@@ -13,7 +13,7 @@ use crate::cache::host::Host;
 use crate::cluster::declared::{Item, Reason, Record, Refusal, fingerprint};
 use crate::cluster::metadata::Setting;
 use crate::command::cluster::files;
-use crate::command::server::declared::{edits, in_effect, is_agreed};
+use crate::command::server::declared::{edits, in_effect, is_agreed, is_per_node};
 use crate::config::{id, to_bytes};
 use crate::ordered::CollectTree;
 use crate::state::State;
@@ -123,7 +123,7 @@ fn since(state: &State, record: Record) -> Pending {
     // An earlier edit of the upstream that is void must not take the new ones with it.
     let earlier: Pending = changed.iter().filter_map(|item| pending.remove_entry(item)).collect_tree();
     drop_superseded(state, &mut pending);
-    for item in changed {
+    for item in changed.into_iter().filter(|item| !is_per_node(&map, item)) {
         let former = match earlier.get(&item) {
             Some(Refusal { why: Reason::Held | Reason::Overtaken, former, .. }) => *former,
             _ => record.fingerprints.get(&item).copied(),

@@ -27,7 +27,7 @@ use crate::routing::network;
 use crate::server::jobs::{self, Job, Jobs};
 use crate::server::listen::Arrival;
 use crate::server::listeners::{Listeners, Unavailable, note_open};
-use crate::server::{listen, tls, unix};
+use crate::server::{listen, stopping, tls, unix};
 use crate::state::State;
 use crate::state::snapshots::Stop;
 use crate::state::sync::worker::become_worker;
@@ -67,15 +67,17 @@ type UnixSockets = Vec<(Protocol, String, os::LocalListener)>;
 
 impl Node {
     /// Starts a node with the given `config` and returns once it has loaded the data in its `dir`, if there is any, and
-    /// accepts connections. It has a server's defaults, and raises the limit of open files; [`Node::builder`] has those of a library.
+    /// accepts connections. It has a server's defaults, but keeps data only if `save` or `appendonly` is set. It raises the limit
+    /// of open files. [`Node::builder`] has the defaults of a library.
     pub fn start(mut config: Config) -> Result<Node, Error> {
+        config.preset(id::SAVE, "");
         fit_descriptors(&mut config)?;
         let (node, loaded) = Node::launch(config)?;
         let _ = loaded.recv();
         node.unless_failed()
     }
 
-    /// [`Node::start`], but `None` if the node is told to stop while it loads its data, as by one of `signals`.
+    /// Starts a server, with Redis's default for `save`; `None` if the node is told to stop while it loads its data, as by one of `signals`.
     pub fn start_unless(mut config: Config, signals: &mut Signals) -> Result<Option<Node>, Error> {
         fit_descriptors(&mut config)?;
         let (node, _) = Node::launch(config)?;
@@ -161,7 +163,7 @@ impl Node {
             let run = move || run_worker(host, index, set_up, listeners, sockets, given);
             threads.push(spawn(format!("worker-{index}"), run)?);
         }
-        drop(set_up);
+        let workers_wait = Some(set_up).filter(|_| setup.may_be_wiped(state));
         let (loading, loaded) = mpsc::channel();
         let member = {
             let (state, listeners, jobs) = (Arc::clone(state), Arc::clone(listeners), Arc::clone(jobs));
@@ -172,7 +174,7 @@ impl Node {
                 });
                 drop(loading);
                 if !state.snapshots.is_loading() {
-                    membership::run(&state, setup, &listeners, jobs);
+                    membership::run(&state, setup, &listeners, jobs, workers_wait);
                 }
             }
         };
@@ -271,7 +273,7 @@ impl Node {
     }
 
     /// Hands the partitions over to other nodes, if there are any, then stops the node and waits until it has
-    /// stopped. With `save` set, it saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
+    /// stopped. A lone node with `save` saves a snapshot. A failure is only logged: [`Node::shutdown`] returns it.
     pub fn leave(self) {
         if self.check_process().is_err() {
             return;
@@ -325,7 +327,12 @@ impl Node {
                     report_stop();
                 }
                 let stopped = async {
-                    let stops = stop::stop(state, stop::by_signal(&state.config, directive)).await;
+                    let how = stop::by_signal(&state.config, directive);
+                    // A member does this once it has handed over its partitions.
+                    if !state.cluster.is_on() && !how.is_hurried {
+                        stopping::finish_requests(state, &self.jobs).await;
+                    }
+                    let stops = stop::stop(state, how).await;
                     if stops {
                         state.stopped().await;
                     }

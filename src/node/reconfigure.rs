@@ -35,13 +35,17 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         );
         return Err((id::MAXCLIENTS, text));
     }
-    let of_snapshot = [id::DIR, id::DBFILENAME, id::SAVE].into_iter().find(|id| change.touches(*id));
+    let of_snapshot = [id::DIR, id::DBFILENAME, id::SAVE, id::UPSTREAM, id::UPSTREAM_MODE]
+        .into_iter()
+        .find(|id| change.touches(*id));
     let claimed = of_snapshot.map(|directive| claim::after_change(state).map_err(|why| (directive, why)));
     let claimed = claimed.transpose()?;
-    if change.touches(id::APPENDONLY) && config.flag(id::APPENDONLY) {
+    let of_log = [id::APPENDONLY, id::SAVE].into_iter().find(|id| change.touches(*id));
+    // A member that cannot follow its cluster learns from the writer that its disk fails, and hands its partitions over.
+    if let Some(directive) = of_log.filter(|_| state.wants_log() && !change.is_adopted) {
         crate::persistence::log::prepare_directory(config).map_err(|error| {
             tracing::warn!("cannot create the directory of the append-only log: {error}");
-            (id::APPENDONLY, "Unable to turn on AOF. Check server logs.".to_string())
+            (directive, "Unable to turn on AOF. Check server logs.".to_string())
         })?;
     }
     let moves_log = change.touches(id::DIR)

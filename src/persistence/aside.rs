@@ -21,22 +21,37 @@ pub(super) enum Way {
 /// replaces the file.
 pub(crate) fn snapshot_before_joining(path: &Path) -> Result<(), String> {
     let kept = before_joining(path);
-    let keep = || {
-        if !path.try_exists()? {
-            return Ok(false);
-        }
-        if !is_same(path, &kept)? {
-            snapshot(path, &kept)?;
-        }
-        io::Result::Ok(true)
-    };
-    if keep().map_err(|error| format!("cannot keep {} as {}: {error}", path.display(), kept.display()))? {
+    if snapshot_once(path, &kept)? {
         tracing::warn!(
             "if this node joins a cluster, it drops the keys of its snapshot; they stay in {}",
             kept.display()
         );
     }
     Ok(())
+}
+
+/// Keeps the snapshot at `path`, of which the node has left out a part. A failure is only logged: where no link can be made, a
+/// snapshot cannot be written either.
+pub(super) fn original_snapshot(path: &Path) {
+    let kept = path.with_added_extension("original");
+    match snapshot_once(path, &kept) {
+        Ok(_) => tracing::warn!("what is left out of {} stays in {}", path.display(), kept.display()),
+        Err(why) => tracing::warn!("{why}; copy it elsewhere before the node saves"),
+    }
+}
+
+/// Keeps the snapshot at `path` as `kept`, unless that has been done. Returns whether there is one.
+fn snapshot_once(path: &Path, kept: &Path) -> Result<bool, String> {
+    let keep = || {
+        if !path.try_exists()? {
+            return Ok(false);
+        }
+        if !is_same(path, kept)? {
+            snapshot(path, kept)?;
+        }
+        io::Result::Ok(true)
+    };
+    keep().map_err(|error| format!("cannot keep {} as {}: {error}", path.display(), kept.display()))
 }
 
 /// Where the snapshot at `path` is kept before the node joins a cluster.

@@ -7,7 +7,6 @@ use super::{file, start};
 use crate::config::Config;
 use crate::os;
 use crate::state::State;
-use crate::state::snapshots::has_rules;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +15,7 @@ pub(crate) type Claim = (PathBuf, Box<dyn Send>);
 
 /// The claim that a node with `config` needs from its start: one with `save`, and none otherwise.
 pub(crate) fn at_start(config: &Config) -> Result<Option<Claim>, String> {
-    if has_rules(config) { take(start::path(config)) } else { Ok(None) }
+    if config.wants_snapshots(false) { take(start::path(config)) } else { Ok(None) }
 }
 
 /// The claim that a node needs after a change of `save`, `dir` or `dbfilename`, unless it has that one.

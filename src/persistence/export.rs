@@ -78,6 +78,9 @@ impl Reply {
             Purpose::Follow { feed: feed.number, dialect: feed.dialect, has_modules: feed.has_modules };
         let mut sessions = Sessions::begin(worker, purpose, true).await?;
         let Start { positions, offer } = std::mem::take(&mut sessions.start);
+        if sessions.has_fields {
+            feed.is_unproven.store(false, std::sync::atomic::Ordering::Relaxed);
+        }
         let mut reply = Reply::new(worker, Some(sessions), feed.dialect == Dialect::Valkey, options).await?;
         (reply.offer, reply.live.feed) = (offer, Some(Arc::clone(feed)));
         Ok((reply, positions))
@@ -203,7 +206,7 @@ impl Live {
         }
         if *has_more == 0 {
             sessions.nodes.remove(0);
-            self.feed.iter().for_each(|feed| feed.leave_out(extras));
+            self.feed.iter().try_for_each(|feed| feed.leave_out(extras))?;
         } else if *has_more != WITHIN_RECORD {
             // The nodes take turns, so that none keeps what its writes have saved for long.
             sessions.nodes.rotate_left(1);

@@ -5,10 +5,8 @@
 
 use super::{file, start};
 use crate::cluster::metadata::Settings;
-use crate::config::id;
 use crate::state::State;
 use crate::state::import::{Data, Plan, Record};
-use crate::state::snapshots::has_rules;
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
@@ -33,7 +31,7 @@ fn path(state: &State) -> PathBuf {
 }
 
 fn saves_unasked(state: &State) -> bool {
-    state.config.flag(id::APPENDONLY) || has_rules(&state.config)
+    state.wants_log() || state.wants_snapshots()
 }
 
 /// Takes up the import of the node's last process, unless the node has become a member of a cluster.

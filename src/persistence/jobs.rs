@@ -1,30 +1,26 @@
-//! When snapshots are saved: as clients' commands ask, as the rules of `save` do, and after partitions have moved.
+//! When snapshots are saved: as clients' commands ask, and as the rules of `save` do.
 
 use super::coordinator::Sessions;
-use super::{kept, reload, stop};
+use super::{reload, stop};
 use crate::command::cluster::health::Health;
 use crate::config::id;
 use crate::process::until_due;
 use crate::state::clients::waiting::Waiter;
 use crate::state::import::Phase;
-use crate::state::snapshots::{Condition, Job, Purpose, SnapshotError, has_rules};
-use crate::state::{State, saved, unix_ms};
+use crate::state::snapshots::{Condition, Job, Purpose, SnapshotError};
+use crate::state::{State, unix_ms};
 use crate::worker::tasks::spawn_local;
 use crate::worker::{Worker, mail};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
+use tokio::time::sleep;
 
 /// How often the rules are checked.
 const RULES_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before another attempt after a failure, in ms, and before another look at a saving in progress.
 const RETRY_DELAY_MS: i64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// For how long no partition has to move before those that have moved are saved.
-const CALM_DELAY: Duration = Duration::from_millis(500);
-/// How many failures each make that four times as long: up to two minutes.
-const MAX_BACKOFFS: u32 = 4;
 
 /// Does the `job` of a command that waits, and answers it.
 pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, job: Job) {
@@ -75,7 +71,7 @@ async fn save(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), SnapshotError
 }
 
 /// Saves a snapshot that begins after all that are in progress.
-async fn save_next(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), SnapshotError> {
+pub(crate) async fn save_next(worker: &Rc<Worker>, purpose: Purpose) -> Result<(), SnapshotError> {
     loop {
         match save(worker, purpose).await {
             Err(SnapshotError::InProgress | SnapshotError::Cancelled) => sleep(POLL_INTERVAL).await,
@@ -102,10 +98,6 @@ async fn begin(
         Sessions::begin(worker, purpose, waits).await.inspect_err(|why| conclude(&state, Some(why)))?;
     Ok(async move {
         let outcome = sessions.finish().await;
-        // Its own file is not enough, and the node that has failed may have no reason to try again.
-        if outcome.is_err() {
-            state.snapshots.files.lock().placement = None;
-        }
         conclude(&state, outcome.as_ref().err());
         outcome
     })
@@ -141,63 +133,22 @@ async fn cancel(state: &State) -> Result<&'static str, SnapshotError> {
         .ok_or_else(|| "Background saving is currently not in progress or scheduled".into())
 }
 
-/// Saves snapshots when they are due or asked for, and removes those that are no longer needed, for ever.
+/// Saves snapshots when they are due, for ever.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (state, mut calm) = (&worker.state, Calm::default());
     loop {
-        if let Ok(requests) = timeout(until_due(RULES_INTERVAL), state.snapshots.requests.receive()).await {
-            let outcome = save_next(&worker, state.own_purpose()).await.map_err(String::from);
-            requests.into_iter().for_each(|answer| answer(outcome.clone()));
-        }
-        if kept::can_prune(state) {
-            let state = Arc::clone(state);
-            // Removing a large file takes long. There is no error but a panic, which has been logged.
-            let _ = tokio::task::spawn_blocking(move || kept::prune(&state)).await;
-        }
-        let Some(purpose) = due(state).or_else(|| calm.ends_in_save(state).then(|| state.own_purpose()))
-        else {
-            continue;
-        };
+        sleep(until_due(RULES_INTERVAL)).await;
+        let Some(purpose) = due(&worker.state) else { continue };
         let scheduled = worker.state.snapshots.status().scheduled.take();
         match begin(&worker, purpose, false).await {
-            Ok(saving) => calm.failures += u32::from(saving.await.is_err()),
+            // The outcome has been logged and recorded.
+            Ok(saving) => drop(saving.await),
             // The snapshot that keeps a node busy may be the one that the rules ask for.
             Err(SnapshotError::Busy | SnapshotError::InProgress) => {
                 let mut status = worker.state.snapshots.status();
                 status.scheduled = status.scheduled.or(scheduled);
             }
-            Err(_) => calm.failures += 1,
+            Err(_) => {}
         }
-    }
-}
-
-/// Times the snapshot that is [due](State::is_save_due) after partitions have moved.
-#[derive(Default)]
-struct Calm {
-    placement: u64,
-    /// Since when it has been due under that placement, and how often it has failed.
-    since: Option<Instant>,
-    failures: u32,
-}
-
-impl Calm {
-    /// Whether it has been due for long enough. Meanwhile, the plan may go on, and other nodes tell what they have saved.
-    fn ends_in_save(&mut self, state: &State) -> bool {
-        let (map, mut since) = (state.cluster.map(), self.since.take());
-        let is_saving = state.snapshots.status().is_in_progress();
-        let is_calm = state.cluster.is_on() && state.readiness().is_ok() && !is_saving && map.moving() == 0;
-        // A snapshot would keep all partitions locked while it waits for one.
-        if !is_calm || !state.is_save_due(&map) || Health::of(&state.cluster).unserved() > 0 {
-            return false;
-        }
-        let placement = saved::placement(&map);
-        if placement != self.placement {
-            (self.placement, self.failures, since) = (placement, 0, None);
-        }
-        // One full disk must not keep all nodes saving.
-        let delay = CALM_DELAY * 4_u32.pow(self.failures.min(MAX_BACKOFFS));
-        self.since = Some(since.unwrap_or_else(Instant::now)).filter(|since| since.elapsed() < delay);
-        self.since.is_none()
     }
 }
 
@@ -207,19 +158,32 @@ fn due(state: &State) -> Option<Purpose> {
     if status.is_in_progress() || state.snapshots.keep_keys() {
         return None;
     }
-    if status.scheduled.is_some() || !has_rules(&state.config) {
+    if status.scheduled.is_some() || !state.wants_snapshots() {
         return status.scheduled;
     }
+    let failed_ms = (status.has_failed || state.snapshots.is(Condition::Failed)).then_some(status.ended_ms);
+    drop(status);
     // The last snapshot is better than one of half a full sync.
     if state.import_progress().is_some_and(|(_, progress)| progress.phase() == Phase::Loading) {
         return None;
     }
-    if status.has_failed || state.snapshots.is(Condition::Failed) {
-        return (!(0..RETRY_DELAY_MS).contains(&(now_ms - status.ended_ms))).then_some(Purpose::Rules);
-    }
+    let is_due = match failed_ms {
+        Some(failed_ms) => !(0..RETRY_DELAY_MS).contains(&(now_ms - failed_ms)),
+        None => is_rule_met(state, now_ms),
+    };
+    (is_due && can_cut(state)).then_some(Purpose::Rules)
+}
+
+fn is_rule_met(state: &State, now_ms: i64) -> bool {
     let rules = state.config.text(id::SAVE);
     let numbers: Vec<i64> = rules.split(' ').filter_map(|word| word.parse().ok()).collect();
     let (passed_s, changes) = (now_ms / 1000 - state.last_save(), state.changes_since_save() as i64);
-    let is_met = |[seconds, least]: &[i64; 2]| passed_s > *seconds && changes >= *least;
-    numbers.as_chunks().0.iter().any(is_met).then_some(Purpose::Rules)
+    numbers.as_chunks().0.iter().any(|[seconds, least]: &[i64; 2]| passed_s > *seconds && changes >= *least)
+}
+
+/// Whether all partitions are served, and stay where they are. A snapshot would keep the others locked while it waits for one.
+fn can_cut(state: &State) -> bool {
+    let cluster = &state.cluster;
+    !cluster.is_on()
+        || state.readiness().is_ok() && cluster.map().moving() == 0 && Health::of(cluster).unserved() == 0
 }

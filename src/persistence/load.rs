@@ -2,7 +2,7 @@
 //! and files them. Nobody is told of them: no client, no subscriber and no replica.
 
 use super::outline::Outline;
-use super::settings;
+use super::{aside, settings};
 use crate::command::script::function;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Caches, MAX_CACHES, POLICIES};
@@ -59,12 +59,25 @@ pub(crate) struct Source<'a> {
     pub(crate) is_base: bool,
 }
 
-/// [`read`] for the file at `path`, which gives `source` its name and length.
+/// How much of a file has been understood.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Understood {
+    All,
+    /// Indexes, or keys or settings of modules, have been left out.
+    Part,
+}
+
+/// [`read`] for the file at `path`, which gives `source` its name and length. One that is not all understood is kept aside, as the
+/// next snapshot replaces it.
 pub(crate) fn file(state: &State, path: &Path, source: Source<'_>, on_aux: OnAux<'_>) -> Result<(), String> {
     let name = &path.display().to_string();
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, file) = opened.map_err(|error| format!("cannot load {name}: {error}"))?;
-    read(state, BufReader::with_capacity(BUFFER_BYTES, file), Source { name, bytes, ..source }, on_aux)
+    let input = BufReader::with_capacity(BUFFER_BYTES, file);
+    if read(state, input, Source { name, bytes, ..source }, on_aux)? == Understood::Part {
+        aside::original_snapshot(path);
+    }
+    Ok(())
 }
 
 /// [`probe`] for the file at `path`.
@@ -103,7 +116,7 @@ pub(crate) fn read(
     input: impl BufRead,
     source: Source<'_>,
     on_aux: OnAux<'_>,
-) -> Result<(), String> {
+) -> Result<Understood, String> {
     let (began, name) = (Instant::now(), source.name);
     tracing::info!("loading {name}");
     state.snapshots.status().load =
@@ -116,6 +129,7 @@ pub(crate) fn read(
         of_caches: [const { AtomicUsize::new(0) }; MAX_CACHES],
         have_fitted: AtomicU64::new(0),
         is_of_cluster: AtomicBool::new(false),
+        has_left_out: AtomicBool::new(false),
         writer: OnceLock::new(),
         filed_by: OnceLock::new(),
     };
@@ -150,7 +164,7 @@ pub(crate) fn read(
     tracing::info!(
         "DB loaded from disk: {seconds:.3} seconds, {keys} keys of {name}; {expired} more had expired"
     );
-    Ok(())
+    Ok(if loader.has_left_out.into_inner() { Understood::Part } else { Understood::All })
 }
 
 /// The next item of `reader`, which decodes a value itself if there may be no room to have it wait in a batch.
@@ -177,6 +191,8 @@ struct Loader<'a> {
     have_fitted: AtomicU64,
     /// Whether the file is the backup of a cluster.
     is_of_cluster: AtomicBool,
+    /// See [`Understood::Part`].
+    has_left_out: AtomicBool,
     /// The cluster of the node that has written the file, if it describes its copies.
     writer: OnceLock<u64>,
     /// See [`Loader::filing`].
@@ -204,6 +220,9 @@ impl Loader<'_> {
         let mut told = Instant::now();
         while let Some(item) = next_item(state, &mut reader).map_err(|error| error.to_string())? {
             self.check_going_on()?;
+            if matches!(item, Item::Skipped(_) | Item::ModuleData(_)) {
+                self.has_left_out.store(true, Ordering::Relaxed);
+            }
             let done = match item {
                 Item::Keys(batch) => batches.send(batch).map_err(|_| "no thread is left to decode it".into()),
                 Item::Decoded(key) => {
@@ -221,6 +240,7 @@ impl Loader<'_> {
                     .unless_replaced(|| function::load_saved(state, &source, self.source.replaces)),
                 Item::Indexes(saved) => {
                     let (outline, warnings) = Outline::of_saved(saved);
+                    self.has_left_out.fetch_or(!warnings.is_empty(), Ordering::Relaxed);
                     warnings.iter().for_each(|warning| tracing::warn!("{name}: {warning}"));
                     state.search.load(&outline.definitions().map(|definition| definition.made()).collect());
                     Ok(())
@@ -326,6 +346,7 @@ impl Loader<'_> {
     fn make_room(&self) -> Result<(), String> {
         let (state, mut allowances) = (self.state, Vec::new());
         state.keyspace.each(|_, partition| state.count_memory(partition));
+        state.finish_compressing_loaded();
         for cache in state.caches.all().iter().filter(|cache| Scope::Cache(cache.db).is_over(state)) {
             let (name, bytes, quota) = (&cache.name, state.usage.of(cache.db), cache.max_bytes);
             let needed = Allowance::needed(cache, bytes, 1, state.config.size(id::COPIES));
@@ -419,12 +440,23 @@ impl Loader<'_> {
             (sum.fetch_add(bytes, Ordering::Relaxed) + bytes) / TOLERATED_TENTHS > limit / 10
         };
         let [pinned, all] = &self.bytes;
+        let used = |sum: &AtomicUsize| sum.load(Ordering::Relaxed);
+        let quota = caches.quota(key.db);
+        if used(all) > limit || quota != 0 && used(&self.of_caches[key.db]) > quota {
+            for (db, freed) in self.state.recompress_loaded() {
+                for sum in [pinned, all].into_iter().chain(self.of_caches.get(db)) {
+                    let _ = sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| {
+                        Some(sum.saturating_sub(freed))
+                    });
+                }
+            }
+        }
         if !is_evictable && exceeds(pinned, limit) {
             return Err(format!(
                 "the keys take more than maxmemory, {limit} bytes, and maxmemory-policy {policy} does not evict them: {ROOM_ADVICE}"
             ));
         }
-        let is_over = match (exceeds(all, limit), caches.quota(key.db)) {
+        let is_over = match (exceeds(all, limit), quota) {
             (is_over, quota) if quota == 0 || self.has_fitted(key.db) => {
                 if is_over && is_evictable {
                     self.may_evict()?;

@@ -217,10 +217,10 @@ fn must_fit(state: &State) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets the writer begin. With `appendonly`, waits until the files hold the data that the node starts with.
+/// Lets the writer begin. If the node wants a log, waits until the files hold the data that the node starts with.
 pub(super) fn open(state: &State) -> Result<(), String> {
     state.log.open();
-    while state.config.flag(id::APPENDONLY) && state.snapshots.is_loading() && !state.log.is_complete() {
+    while state.wants_log() && state.snapshots.is_loading() && !state.log.is_complete() {
         if let Some(why) = &state.log.status.lock().failure {
             return Err(format!(
                 "cannot write the append-only log in {}: {why}",

@@ -3,7 +3,8 @@
 //! [`snapshot`] fixes one cut through a node's partitions and encodes what they held then, while clients go on. It is
 //! saved, or sent to a client ([`export`]), by a thread of its own ([`session`]). The node at which that was asked for
 //! has all nodes cut at the same instant ([`coordinator`]). [`load`] reads a file on all cores, which a node does when it
-//! [starts](start); it may save one when it [stops](stop). A member of a cluster may have several files ([`kept`]).
+//! [starts](start); it may save one when it [stops](stop). A member of a cluster keeps its data by its log, so its
+//! snapshots are backups. It starts from one only if it has no newer log.
 
 pub(crate) mod aside;
 pub(crate) mod claim;
@@ -14,7 +15,7 @@ pub(crate) mod file;
 pub(crate) mod following;
 pub(crate) mod foreign;
 pub(crate) mod jobs;
-pub(crate) mod kept;
+mod kept;
 pub(crate) mod load;
 mod lock;
 pub mod log;
@@ -27,7 +28,6 @@ pub(crate) mod settings;
 #[doc(hidden)]
 pub mod simulated;
 pub(crate) mod snapshot;
-pub(crate) mod spare;
 pub(crate) mod spool;
 pub(crate) mod start;
 pub(crate) mod stop;

@@ -8,12 +8,14 @@
 //! Of new nodes that start together, the one with the latest data founds the cluster (`cluster/joining.rs`).
 
 use super::log::{known, newest};
-use super::{aside, file, kept, start};
+use super::{aside, file, start};
 use crate::cluster::joining::Backup;
 use crate::config::{Config, id};
 use crate::state::State;
-use std::fs;
-use std::io::{ErrorKind, Write};
+use crate::state::replication::restored::{self, Description};
+use crate::store::rdb::file::{FileReader, Item};
+use std::fs::{self, File};
+use std::io::{BufReader, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -68,6 +70,8 @@ pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
             "To add those of its snapshot, run: shoal restore --keep-existing {} HOST:PORT",
             kept.display()
         )
+    } else if !state.keeps_data() {
+        "It keeps no data on disk".into()
     } else {
         "They stay in the files of its append-only log: start a node without `join` that has these in its `appenddirname`".into()
     };
@@ -79,14 +83,13 @@ pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
 /// Notes that this node becomes a member of `cluster`: with its snapshot if it `is_founder`, else with none.
 pub(crate) fn note(state: &State, cluster: u64, is_founder: bool) -> Result<(), String> {
     let origin = if is_founder { fingerprint(&start::path(&state.config))? } else { 0 };
-    write(&state.config, cluster, origin)?;
-    kept::scan(state, cluster)
+    write(&state.config, cluster, origin)
 }
 
 /// Marks the new `dir` of a running member, whose data goes there while its metadata stays behind.
 pub(crate) fn note_move(state: &State) -> Result<(), String> {
-    match kept::cluster_of(state) {
-        Some(cluster) if !note_path(&state.config).exists() => write(&state.config, cluster, 0),
+    match state.cluster.identity().map(|identity| identity.cluster) {
+        Some(cluster @ 1..) if !note_path(&state.config).exists() => write(&state.config, cluster, 0),
         _ => Ok(()),
     }
 }
@@ -108,12 +111,26 @@ pub(crate) fn forget(config: &Config) -> Result<(), String> {
         .map_err(|error| format!("cannot remove {}: {error}", path.display()))
 }
 
-/// Whether `cluster` was founded with the file at `path`.
-pub(super) fn is(state: &State, path: &Path, cluster: u64) -> Result<bool, String> {
-    Ok(noted(state, cluster)? == Some(fingerprint(path)?))
+/// Whether a member of `cluster` has written the snapshot at `path`, or has founded the cluster with it.
+pub(super) fn is_of_cluster(state: &State, path: &Path, cluster: u64) -> Result<bool, String> {
+    Ok(written_in(path)? == Some(cluster) || noted(state, cluster)? == Some(fingerprint(path)?))
 }
 
-/// Finds the snapshots of a member that starts. One that is not the cluster's gets another name, or the next snapshot would
+/// The cluster that the snapshot at `path` names.
+fn written_in(path: &Path) -> Result<Option<u64>, String> {
+    let failed = |why: &dyn std::fmt::Display| format!("cannot load {}: {why}", path.display());
+    let input = BufReader::new(File::open(path).map_err(|error| failed(&error))?);
+    let mut reader = FileReader::open(input).map_err(|error| failed(&error))?;
+    // The field precedes the libraries and the keys.
+    while let Some(Item::Aux { name, value }) = reader.next_field().map_err(|error| failed(&error))? {
+        if name == restored::FIELD {
+            return Ok(Some(Description::read(&value).map_err(|why| failed(&why))?.cluster));
+        }
+    }
+    Ok(None)
+}
+
+/// Checks the snapshot of a member that starts. One that is not the cluster's gets another name, or the next snapshot would
 /// replace it.
 pub(super) fn check(state: &State, cluster: u64) -> Result<(), String> {
     let path = start::path(&state.config);
@@ -121,10 +138,8 @@ pub(super) fn check(state: &State, cluster: u64) -> Result<(), String> {
         // Earlier versions have noted nothing, and have loaded any file.
         return note(state, cluster, true);
     }
-    kept::scan(state, cluster)?;
-    let is_own = state.snapshots.files.lock().all.last().is_some_and(|(own, _)| *own == path);
     let found = fingerprint(&path)?;
-    if is_own || found == 0 {
+    if found == 0 || is_of_cluster(state, &path, cluster)? {
         return Ok(());
     }
     if found == fingerprint(&aside::before_joining(&path))? {
@@ -142,5 +157,5 @@ pub(super) fn check(state: &State, cluster: u64) -> Result<(), String> {
         path.display(),
         unloaded.display()
     );
-    kept::scan(state, cluster)
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Replaces the node's own snapshot, which concerns more than that file.
 
 use super::log::noting::Saving;
-use super::{claim, file};
+use super::{claim, file, kept};
 use crate::state::State;
 use std::fs::File;
 use std::io;
@@ -17,5 +17,8 @@ pub(super) fn replace(
     let mut saving = Saving::begin(state, path);
     file::replace(path, |file| write(file).and_then(|()| saving.announce(file)))?;
     saving.finish();
+    if state.cluster.is_on() {
+        kept::remove(path);
+    }
     Ok(())
 }

@@ -9,15 +9,14 @@
 //! even then.
 
 use super::file::Writeback;
-use super::kept;
+use super::own;
 use super::snapshot::{Scope, Snapshot, copies_of_member};
 use crate::cluster::link::{Frame, Sender};
 use crate::config::{ClientClass, id};
 use crate::state::export::Positions;
 use crate::state::export::standby::Offer;
-use crate::state::replication::restored;
-use crate::state::snapshots::{Ask, Condition, Inquiry, Purpose, SnapshotError, Turn, has_rules};
-use crate::state::{State, saved, unix_ms};
+use crate::state::snapshots::{Ask, Condition, Inquiry, Purpose, SnapshotError, Turn};
+use crate::state::{State, unix_ms};
 use crate::store::rdb::file::Version;
 use crate::transport::data::NOT_UNDERSTOOD;
 use bytes::Bytes;
@@ -75,7 +74,7 @@ pub(crate) async fn answer(state: Arc<State>, sender: Sender, frame: Frame) {
 }
 
 fn open(state: &Arc<State>, number: u64, purpose: Purpose, reply: Reply) -> Result<(), SnapshotError> {
-    if purpose == Purpose::Rules && !has_rules(&state.config) {
+    if purpose == Purpose::Rules && !state.wants_snapshots() {
         return Err(SnapshotError::NoPart);
     }
     if state.snapshots.keep_keys() || state.snapshots.is_turn_taken() {
@@ -156,7 +155,6 @@ impl<'a> Session<'a> {
 
     fn save(&self, turn: Turn<'a>, purpose: Purpose) -> Option<()> {
         self.state.snapshots.status().is_foreground = purpose == Purpose::Foreground;
-        let placement = saved::placement(&self.state.cluster.map());
         let snapshot = self.cut(turn, Scope::Copies, None)?;
         let (mut finish, mut close) = (None, None);
         let mut gives_up = || {
@@ -166,9 +164,6 @@ impl<'a> Session<'a> {
             close.is_some() || self.state.is_stopping()
         };
         let outcome = save(self.state, snapshot, purpose, &mut gives_up).map(|()| Bytes::new());
-        if outcome.is_ok() {
-            self.state.note_saved_under(placement, purpose);
-        }
         close.into_iter().for_each(|reply| reply(Ok(Bytes::new())));
         let reply = finish.or_else(|| {
             loop {
@@ -234,8 +229,7 @@ pub(super) fn save(
     gives_up: &mut dyn FnMut() -> bool,
 ) -> Result<(), SnapshotError> {
     let (path, began) = (super::start::path(&state.config), Instant::now());
-    let copies = snapshot.head.fields.iter().find(|(name, _)| name == restored::FIELD).cloned();
-    let saved = kept::replace(state, &path, copies.as_ref().map(|(_, field)| &field[..]), |file| {
+    let saved = own::replace(state, &path, |file| {
         super::following::before_storing(state)?;
         if state.config.flag(id::RDB_SAVE_INCREMENTAL_FSYNC) {
             snapshot.write_unless(Writeback::new(file), gives_up)

@@ -16,6 +16,8 @@ pub(crate) const DIRECTIVE_FIELD: &[u8] = b"shoal-directive";
 pub(super) const NODES_FIELD: &[u8] = b"shoal-nodes";
 /// The field of a file that one node has held by itself. It holds the value of `cache-allowance`.
 pub(super) const ALLOWANCE_FIELD: &[u8] = b"shoal-allowance";
+/// The field that holds `maxmemory-policy`, by which a restore tells whether the keys were evictable.
+pub(crate) const POLICY_FIELD: &[u8] = b"shoal-policy";
 const VERSION: &str = "1";
 
 /// The fields with which every file begins.
@@ -24,6 +26,7 @@ pub(super) fn fields(state: &State) -> Vec<Aux> {
     let mut fields = vec![
         field(b"redis-ver", REDIS_VERSION.0.into()),
         field(b"shoal-ver", env!("CARGO_PKG_VERSION").into()),
+        field(POLICY_FIELD, state.config.print(id::MAXMEMORY_POLICY)),
         field(b"ctime", (unix_ms() / 1000).to_string()),
     ];
     let directives = DIRECTIVES.into_iter().filter_map(Id::find);

@@ -1,20 +1,18 @@
-//! For the simulation (`tests/sim`), which has no threads or real time: the steps of saving, loading and stopping that
+//! For the simulation (`tests/sim`), which has no threads or real time: the steps of saving and loading that
 //! a node takes by itself. The files are real.
 
 use super::snapshot::{Scope, Snapshot, copies_of_member};
-use super::{kept, origin, session, spare, start, stop};
+use super::{origin, session, start};
 use crate::cluster::consensus::Voters;
 use crate::cluster::metadata::{Change, Metadata, NodeId};
 use crate::cluster::returning;
-use crate::cluster::saved::Survey;
 use crate::command::cluster::health::Health;
 use crate::command::cluster::safety;
 use crate::ordered::{VecMap, VecSet};
 use crate::replication::reconciler::{Reconciler, has_successors};
 use crate::state::keyspace::evict;
-use crate::state::keyspace::partition::PartitionSet;
-use crate::state::snapshots::{Purpose, SnapshotError, Stop, has_rules};
-use crate::state::{State, saved, unix_ms};
+use crate::state::snapshots::{Purpose, SnapshotError};
+use crate::state::{State, unix_ms};
 
 /// Opens the files of a member of `cluster`. If it `loads`, it does so from its snapshots.
 pub fn start(state: &State, cluster: u64, loads: bool) -> Result<(), String> {
@@ -65,31 +63,6 @@ pub fn note_voters(state: &State, nodes: VecSet<NodeId>, is_changing: bool) {
 pub fn save(state: &State) -> Result<(), String> {
     let snapshot = Snapshot::take(state, Scope::Copies, |held| Some(copies_of_member(state, held)));
     session::save(state, snapshot.ok_or(SnapshotError::Cancelled)?, Purpose::Foreground, &mut || false)?;
-    state.note_saved_under(saved::placement(&state.cluster.map()), Purpose::Foreground);
-    Ok(())
-}
-
-/// Whether a rule of `save` would be met once its time has passed.
-pub fn has_unsaved_changes(state: &State) -> bool {
-    has_rules(&state.config) && state.changes_since_save() > 0
-}
-
-/// Removes the snapshots that are no longer needed. If the cluster has to save as partitions have moved, returns a number
-/// that changes when they move again.
-pub fn look_after_files(state: &State) -> Option<u64> {
-    if kept::can_prune(state) {
-        kept::prune(state);
-    }
-    let map = state.cluster.map();
-    let is_calm = state.readiness().is_ok() && map.moving() == 0;
-    let is_due = is_calm && state.is_save_due(&map) && Health::of(&state.cluster).unserved() == 0;
-    is_due.then(|| saved::placement(&map))
-}
-
-/// Loads the partitions that a primary has asked for from this node's snapshots.
-pub fn load_spares(state: &State, reconciler: &mut Reconciler, wanted: PartitionSet) -> Result<(), String> {
-    spare::load(state, state.cluster.map().cluster, wanted)?;
-    reconciler.note_loaded(state, wanted);
     Ok(())
 }
 
@@ -105,7 +78,6 @@ pub fn is_drained(state: &State, node: NodeId) -> bool {
     map.is_draining(node)
         && !map.partitions.iter().any(|assignment| assignment.involves(node))
         && !health.needs_vote_of(node)
-        && Survey::of(map).only_at(node) == 0
 }
 
 /// The change that ends the wait for `node`, at whose address a new one runs.
@@ -119,17 +91,6 @@ pub fn duties(state: &State, reconciler: &Reconciler) -> Option<(usize, VecMap<N
     let map = state.cluster.map();
     let duties = reconciler.duties(state, &map);
     has_successors(&map, state.cluster.me()).then_some((duties.partitions, duties.copies))
-}
-
-/// Does what SIGTERM does before the node hands over.
-pub fn plan_exit(state: &State) {
-    stop::plan(state, Stop { saves: None, is_forced: false, is_hurried: false });
-}
-
-/// Does what a node does last.
-pub fn exit(state: &State) -> Result<(), String> {
-    stop::exit(state);
-    outcome(state)
 }
 
 fn outcome(state: &State) -> Result<(), String> {

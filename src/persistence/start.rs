@@ -3,13 +3,12 @@
 use super::load::{self, Source};
 use super::log::newest::{self, Newest};
 use super::log::{self, replay::Replay};
-use super::{aside, complete, kept, origin, spare};
+use super::{aside, complete, kept, origin};
 use crate::config::{Config, id};
 use crate::engine::replay::Replayer;
 use crate::state::State;
-use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::restored::{self, Description};
-use crate::state::snapshots::{Condition, has_rules};
+use crate::state::snapshots::Condition;
 use crate::state::stats::WorkerStats;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -30,17 +29,22 @@ pub(crate) fn has_files(config: &Config) -> bool {
     path(config).exists() || log::size(config) > 0
 }
 
+/// Whether a node `is_member` of a cluster already, or is about to join one.
+pub(super) fn is_clustered(config: &Config, is_member: bool) -> bool {
+    is_member || !config.text(id::JOIN).is_empty()
+}
+
 /// Has clients refused until [`restore`] is done, if that has anything to do. This precedes the first client.
 pub(crate) fn prepare(state: &State) {
     if state.cluster.is_gateway() {
         return;
     }
-    let logged = newest::may_be_log(&state.config).then(|| log::size(&state.config));
+    let logged = newest::may_be_log(&state.config, state.wants_log()).then(|| log::size(&state.config));
     let path = path(&state.config);
     if logged.is_none() && log::size(&state.config) > 0 {
         newest::warn_of_unloaded_log();
     }
-    if let Some(warning) = unsavable(&state.config) {
+    if let Some(warning) = unsavable(&state.config).filter(|_| !state.cluster.is_on()) {
         tracing::warn!("{warning}");
     }
     match std::fs::metadata(&path) {
@@ -57,13 +61,13 @@ pub(crate) fn prepare(state: &State) {
     }
 }
 
-/// The warning for a node that could not save the snapshots that it is to.
+/// The warning for a lone node that could not save the snapshots that it is to. A member does not start without its log.
 fn unsavable(config: &Config) -> Option<String> {
-    let path = has_rules(config).then(|| path(config))?;
+    let path = config.wants_snapshots(false).then(|| path(config))?;
     let error = super::file::probe(&path).err()?;
     Some(format!(
-        "save is set, but {} cannot be written: {error}. A lone node does not stop on SIGTERM then, and writes \
-         may get MISCONF once a snapshot is due. Choose another dir, or set save \"\"",
+        "{} cannot be written: {error}. This node cannot keep its data: writes get MISCONF once a snapshot is due, and \
+         SIGTERM does not stop it. Choose another dir, or set save \"\" for a cache that keeps nothing",
         path.display()
     ))
 }
@@ -74,10 +78,11 @@ pub(crate) fn probe(state: &State, cluster: Option<u64>) -> Result<String, Strin
     if config.flag(id::GATEWAY) {
         return Ok(String::new());
     }
-    if config.flag(id::APPENDONLY) {
+    if config.wants_log(is_clustered(config, cluster.is_some())) {
         log::probe(config)?;
     }
-    let remarks = unsavable(config).map_or(String::new(), |warning| format!("Warning: {warning}\n"));
+    let warning = unsavable(config).filter(|_| !is_clustered(config, cluster.is_some()));
+    let remarks = warning.map_or(String::new(), |warning| format!("Warning: {warning}\n"));
     // A running node may be within a write, or replace a file. Only damage gives the same error twice.
     let mut failure = String::new();
     for _ in 0..MAX_PROBES {
@@ -97,7 +102,6 @@ pub(crate) fn probe(state: &State, cluster: Option<u64>) -> Result<String, Strin
 
 /// Reads the files that [`load_newest`] would load. Returns whether there are any.
 fn probe_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
-    cluster.map_or(Ok(()), |cluster| kept::scan(state, cluster))?;
     match newest::foresee(&state.config, cluster.is_some())? {
         Newest::OwnLog => return log::probe_files(state).map(|()| true),
         Newest::RedisLog if log::redis::probe(state)? => return Ok(true),
@@ -107,9 +111,8 @@ fn probe_newest(state: &State, cluster: Option<u64>) -> Result<bool, String> {
     if !path.try_exists().unwrap_or(state.keeps_data()) {
         return Ok(false);
     }
-    let files = state.snapshots.files.lock().all.clone();
-    let earlier = files.iter().map(|(kept, _)| kept).filter(|kept| **kept != path);
-    earlier.chain([&path]).try_for_each(|path| load::probe_file(state, path)).map(|()| true)
+    let earlier = cluster.map_or(Ok(Vec::new()), |cluster| kept::of_cluster(state, cluster, &path))?;
+    earlier.iter().chain([&path]).try_for_each(|path| load::probe_file(state, path)).map(|()| true)
 }
 
 /// Loads the data of a node that is a member of `cluster`, or of none, and opens the log. If it cannot, the node fails.
@@ -186,7 +189,7 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
         if description.is_some_and(|description| description.copies.contains(&None)) {
             tracing::warn!(
                 "{0} is that of one node of a cluster, and holds only its partitions. `shoal restore` takes the files \
-                 of all members together, also those named {0}.kept-N",
+                 of all members together",
                 path.display()
             );
         }
@@ -199,7 +202,7 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     replay.describe(&description.unwrap_or_else(|| Description::of_all(filed_by)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
     state.withhold_pending_writes();
-    spare::load(state, cluster, PartitionSet::ALL).map(|()| true)
+    kept::load(state, cluster, &path).map(|()| true)
 }
 
 /// Gives the partitions of a node outside any cluster the pending writes of warm mode, which are all that it has `described`.

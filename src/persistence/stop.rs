@@ -1,14 +1,14 @@
 //! The snapshot of a node that stops.
 //!
 //! A lone node holds its clients' requests, saves, and goes on serving if it cannot, as Redis does. A member of a cluster
-//! first hands over its partitions, and saves what it has left when all its threads have ended.
+//! has its log, and saves only if it is told to: after it has handed over its partitions, and all its threads have ended.
 
 use super::snapshot::{self, Scope, Snapshot, await_turn};
 use super::{complete, session};
 use crate::config::Config;
 use crate::config::table::Id;
 use crate::state::State;
-use crate::state::snapshots::{Ask, Condition, Purpose, SnapshotError, Stop, has_rules};
+use crate::state::snapshots::{Ask, Condition, Purpose, SnapshotError, Stop};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ pub(crate) fn by_signal(config: &Config, directive: Id) -> Stop {
 
 /// Has the node save a snapshot once it has stopped, if `how` or its rules say so; returns whether they do.
 pub(crate) fn plan(state: &State, how: Stop) -> bool {
-    let saves = how.saves.unwrap_or_else(|| has_rules(&state.config))
+    let saves = how.saves.unwrap_or_else(|| state.relies_on_snapshots())
         && !state.snapshots.is_loading()
         && !state.cluster.is_gateway();
     state.snapshots.status().saves_at_exit = saves;
@@ -60,6 +60,14 @@ pub(crate) async fn stop(state: &Arc<State>, how: Stop) -> bool {
         state.leave()
     }
     true
+}
+
+/// Saves all that has been written, and calls `then` before any further request runs.
+pub(crate) fn save_and_then(state: &State, then: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    hold(state)?;
+    let outcome = save_all(state).and_then(|()| then());
+    state.snapshots.set(Condition::Held, false);
+    outcome
 }
 
 /// Makes requests wait until the caller says otherwise.

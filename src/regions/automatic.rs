@@ -5,9 +5,6 @@
 //! (`state/regions.rs`) must first pass a trial: its keys must be used mainly by those transactions, and there must be no more
 //! keys than the transactions could have created. To avoid flapping, a region is created only up to half the size at which it
 //! is dissolved.
-//!
-//! No region is created or dissolved automatically in a cluster that would restart from snapshots. A partition restored from a
-//! snapshot would lack the keys that have moved there since, and their earlier partitions no longer have them either.
 
 use super::{describe, edit, home, may_move, measure, measure_once};
 use crate::cluster::regions::{Region, Regions};
@@ -39,9 +36,6 @@ const BASE_COMMANDS_PER_S: u64 = 1000;
 const COMMANDS_PER_ATOMIC: u64 = 32;
 /// A region is dissolved after this time without requests.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
-
-/// Why keys stay where they are in a cluster with snapshots.
-const SAVED_KEYS_STAY: &str = "keys move only on order while a node has snapshots and no append-only log";
 
 /// Makes a region of a candidate prefix if it passes its trial.
 pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
@@ -79,13 +73,6 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
         .ok_or(super::UNSERVED)?;
     if is_rescanned(net, db).await {
         return Err("a scan would have to begin once more".into());
-    }
-    if state.expects_snapshots() {
-        tracing::info!(
-            "{} would speed up transactions, but {SAVED_KEYS_STAY}: see CLUSTER REGION ADD",
-            describe(net, db, prefix)
-        );
-        return Ok(());
     }
     edit(net, |table| {
         check_can_add(table, db, prefix)?;
@@ -162,8 +149,6 @@ struct LastCheck {
     /// Checks in a row that have found cache traffic.
     cache_checks: u32,
     checked_ns: u64,
-    /// The last reason to dissolve it that the log has warned of.
-    warned_of: Option<&'static str>,
 }
 
 /// Whether the requests between two counts, taken `apart_ns` apart, are mostly single commands. Such load is better spread.
@@ -235,16 +220,7 @@ async fn check(net: &Net, region: &Region, seen: &mut LastCheck) {
         LastCheck { since_ns, .. } if now_ns - *since_ns > IDLE_NS => "it has not been used for a day",
         _ => return,
     };
-    // Turning automatic regions off is an explicit order, so neither snapshots nor scans hold it up.
-    if state.makes_regions() && state.expects_snapshots() {
-        if seen.warned_of.replace(why) != Some(why) {
-            tracing::warn!(
-                "{} stays although {why}, as {SAVED_KEYS_STAY}: see CLUSTER REGION DEL",
-                describe(net, *db, prefix)
-            );
-        }
-        return;
-    }
+    // Turning automatic regions off is an explicit order, so scans do not hold it up.
     if state.makes_regions() && is_rescanned(net, *db).await {
         return;
     }

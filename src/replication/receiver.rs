@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 const MAX_UNWRITTEN_BYTES: u64 = 256 << 20;
 /// How often a node whose log cannot be written checks whether it may go on.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How often a node that waits for its first dictionaries does.
+const COMPRESSION_DELAY: Duration = Duration::from_millis(1);
 /// How many times a full log is checked before a frame is refused.
 const RETRIES: usize = 1000;
 /// How long a value that was decoded ahead waits for the entry that finishes its transaction.
@@ -117,6 +119,9 @@ impl Applier {
             if let Some((first, _)) = Record::read(&mut &frame.payload[..]) {
                 this.stream.set(first.head().stream);
                 this.refused.borrow_mut().clear();
+            }
+            while this.worker.state.lags_behind_copies() {
+                tokio::time::sleep(COMPRESSION_DELAY).await;
             }
             if this.stream.get() > this.broken_stream.get()
                 && wait_for_log_room(log).await

@@ -79,6 +79,7 @@ async fn count_replicas(
         // Only another copy, or a link that was down, can raise the count now.
         let newer = cluster.newer(seen);
         let _ = tokio::time::timeout_at((until.max(Instant::now() + POLL_INTERVAL)).into(), newer).await;
+        waiter.begin_to_wait();
     }
 }
 

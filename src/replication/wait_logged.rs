@@ -4,8 +4,8 @@
 //! then asked to sync their logs. The reply's count of local syncs is 1 if all primaries have synced. Its count of
 //! replicas is the lowest of all partitions.
 
+use crate::cluster::logged;
 use crate::cluster::metadata::NodeId;
-use crate::cluster::saved::Saved;
 use crate::engine::client::job::WaitRequest;
 use crate::engine::place::forwarded::by_primary;
 use crate::ordered::VecMap;
@@ -48,6 +48,7 @@ pub(crate) async fn answer(
             if best_count >= request.wanted && is_local_met {
                 return;
             }
+            waiter.begin_to_wait();
             sleep(RETRY_DELAY).await;
         }
     };
@@ -101,9 +102,7 @@ pub(crate) async fn sync_all(worker: &Rc<Worker>) -> bool {
     let state = &worker.state;
     let map = state.cluster.map();
     for node in map.serving_nodes().filter(|node| *node != state.cluster.me()) {
-        if Saved::of(&map, node) == Some(Saved::Log)
-            && !matches!(ask(worker, node, &[]).await, Some((true, _)))
-        {
+        if logged::has_log(&map, node) && !matches!(ask(worker, node, &[]).await, Some((true, _))) {
             return false;
         }
     }

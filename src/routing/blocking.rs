@@ -113,7 +113,7 @@ impl<'a, 'p> Wait<'a, 'p> {
         self.tries.has_waited = true;
         let _blocked = Counted::begin(&state.clients.blocked);
         while left() != Some(Duration::ZERO) {
-            self.client.set_flag(client_flag::ATTEMPTS, false);
+            self.client.set_flag(client_flag::ATTEMPTS | client_flag::PROCEEDS, false);
             let timeout = left().into_iter().chain(self.tries.again.take()).min();
             let ready = self.sleep(timeout).await?;
             if ready.is_none() && left() == Some(Duration::ZERO) {
@@ -219,11 +219,11 @@ impl<'a, 'p> Wait<'a, 'p> {
     /// Ends the request if its client could not get a reply, so that no attempt pops an element for nobody.
     fn check_client(&self) -> Result<(), Ended> {
         let state = &self.net.worker().state;
+        // A client that has only closed its sending direction gets what is there at once.
+        let is_gone = || self.tries.has_waited && self.client.has_hung_up();
         match interruption(self.client) {
             Some(ended) => Err(ended),
-            None if self.client.has_hung_up() || state.cluster.is_closing() || state.is_stopping() => {
-                Err(Ended::Gone)
-            }
+            None if is_gone() || state.cluster.is_closing() || state.is_stopping() => Err(Ended::Gone),
             None => Ok(()),
         }
     }

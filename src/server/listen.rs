@@ -356,6 +356,7 @@ fn new_client(
         client.authenticated = client.login == Login::Confirmed && client.user.is_open();
         client
     };
+    shared.set_flag(client_flag::MEMCACHED, matches!(protocol, Protocol::Memcache));
     if matches!(protocol, Protocol::Memcache) && state.memcache.logins.are_wanted() {
         return client_of(state.acl.unauthenticated());
     }

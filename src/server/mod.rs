@@ -7,6 +7,7 @@ pub(crate) mod links;
 pub(crate) mod listen;
 pub(crate) mod listeners;
 mod state_server;
+pub(crate) mod stopping;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 pub(crate) mod tls;
 pub(crate) mod unix;

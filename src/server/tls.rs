@@ -19,13 +19,13 @@ use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id, plain, to_bytes};
 use crate::error::Error;
 use crate::state::certificates::InUse;
+use crate::state::cluster::protection::requires_certificates;
 use crate::state::{State, unix_ms};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCertUsingSni, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     ClientConfig, InconsistentKeys, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version,
@@ -89,7 +89,8 @@ const DIRECTIVES: [Id; 19] = [
 
 /// The first directive in `change` that requires a new TLS setup, if any.
 pub fn touched(change: &ConfigChange) -> Option<Id> {
-    DIRECTIVES.into_iter().find(|directive| change.touches(*directive))
+    // `port` decides what `tls-cluster auto` means.
+    DIRECTIVES.into_iter().chain([id::PORT]).find(|directive| change.touches(*directive))
 }
 
 /// Loads the files that `config` names.
@@ -99,15 +100,17 @@ pub fn load(config: &Config) -> Result<Tls, Error> {
         // The import reads the files when it connects, but a wrong list of ciphers is refused now.
         provider(config)?;
     }
-    let tls = build(config, has_port(config), config.flag(id::TLS_CLUSTER))?;
+    let clients = has_port(config).then(|| for_clients(config)).transpose()?;
+    let links =
+        (requires_certificates(config) || serves_only_tls(config)).then(|| for_links(config)).transpose()?;
     // Nobody has asked for these, so it is no error if the files do not suffice.
-    let optional_links = tls.links.clone().or_else(|| build(config, false, true).ok()?.links);
-    Ok(Tls { optional_links, in_use: in_use(config), source, ..tls })
+    let optional_links = links.clone().or_else(|| for_links(config).ok());
+    Ok(Tls { clients, links, optional_links, in_use: in_use(config), source })
 }
 
 /// Updates what INFO tells of a node that has certificates only for connections to other servers.
 pub(crate) fn note_outgoing(state: &State) {
-    if !has_port(&state.config) && !state.config.flag(id::TLS_CLUSTER) {
+    if !has_port(&state.config) && !requires_certificates(&state.config) {
         *state.certificates.in_use.write() = in_use(&state.config);
     }
 }
@@ -123,71 +126,99 @@ fn has_port(config: &Config) -> bool {
 /// Whether any connection is to be encrypted.
 fn is_used(config: &Config) -> bool {
     has_port(config)
-        || config.flag(id::TLS_CLUSTER)
+        || requires_certificates(config)
         || config.flag(id::TLS_REPLICATION)
         || config.upstreams().is_ok_and(|all| all.iter().flatten().any(|settings| settings.is_tls))
 }
 
-fn build(config: &Config, for_clients: bool, for_links: bool) -> Result<Tls, Error> {
-    if !for_clients && !for_links {
-        return Ok(Tls::default());
-    }
+/// Whether a member wants TLS for its links although `tls-cluster` leaves that open. A gateway follows its members instead.
+fn serves_only_tls(config: &Config) -> bool {
+    config.choice(id::TLS_CLUSTER) == "auto"
+        && !config.flag(id::GATEWAY)
+        && config.int(id::PORT) == 0
+        && has_port(config)
+}
+
+fn names_authorities(config: &Config) -> bool {
+    [id::TLS_CA_CERT_FILE, id::TLS_CA_CERT_DIR].into_iter().any(|id| config.path(id).is_some())
+}
+
+fn for_clients(config: &Config) -> Result<Arc<ServerConfig>, Error> {
     let provider = Arc::new(provider(config)?);
-    let versions = versions(config)?;
     let key = key(config, id::TLS_CERT_FILE, id::TLS_KEY_FILE, &provider)?;
-    let wanted = config.choice(id::TLS_AUTH_CLIENTS);
-    let authorities =
-        Arc::new(if for_links || wanted != "no" { authorities(config)? } else { Authorities::none() });
-    let verifier = |is_optional| {
-        let builder = WebPkiClientVerifier::builder_with_provider(
+    server(config, &provider, Some(key), config.choice(id::TLS_AUTH_CLIENTS))
+}
+
+/// The setup for links. Unless they require certificates, it makes do with the files that the node has for its clients: the
+/// handshake of links tells who a peer is, and a gateway may have no files at all.
+fn for_links(config: &Config) -> Result<link::Tls, Error> {
+    let (provider, is_strict) = (Arc::new(provider(config)?), requires_certificates(config));
+    let needs_key = is_strict || !config.flag(id::GATEWAY) || config.path(id::TLS_CERT_FILE).is_some();
+    let key = needs_key.then(|| key(config, id::TLS_CERT_FILE, id::TLS_KEY_FILE, &provider)).transpose()?;
+    let algorithms = provider.signature_verification_algorithms;
+    // Authorities that have not signed this node's own certificate are meant for its clients only.
+    let are_for_nodes = |authorities: &Authorities| {
+        let own = key.as_ref().and_then(|key| key.cert.split_first());
+        is_strict
+            || own.is_none_or(|(own, between)| {
+                authorities.check_server(own, between, UnixTime::now(), algorithms).is_ok()
+            })
+    };
+    let authorities = (is_strict || names_authorities(config)).then(|| authorities(config)).transpose()?;
+    let signed = NodeVerifier { authorities: authorities.filter(are_for_nodes).map(Arc::new), algorithms };
+    let builder =
+        ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(config)?);
+    let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?.dangerous();
+    let builder = builder.with_custom_certificate_verifier(Arc::new(signed));
+    let own = match config.path(id::TLS_CLIENT_CERT_FILE) {
+        Some(_) => Some(self::key(config, id::TLS_CLIENT_CERT_FILE, id::TLS_CLIENT_KEY_FILE, &provider)?),
+        None => key.clone(),
+    };
+    let mut client = match own {
+        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        None => builder.with_no_client_auth(),
+    };
+    client.resumption = Resumption::disabled();
+    let acceptor = server(config, &provider, key, if is_strict { "yes" } else { "no" })?.into();
+    Ok(link::Tls { acceptor, connector: Arc::new(client).into() })
+}
+
+/// The setup of a listening side, which refuses all if it has no `key`. `auth_clients` is a word of `tls-auth-clients`.
+fn server(
+    config: &Config,
+    provider: &Arc<CryptoProvider>,
+    key: Option<CertifiedKey>,
+    auth_clients: &str,
+) -> Result<Arc<ServerConfig>, Error> {
+    let builder =
+        ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(config)?);
+    let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?;
+    let builder = if auth_clients == "no" {
+        builder.with_no_client_auth()
+    } else {
+        let authorities = Arc::new(authorities(config)?);
+        let signed = WebPkiClientVerifier::builder_with_provider(
             Arc::new(authorities.roots.clone()),
             provider.clone(),
         );
-        let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
-        let signed = builder.build().map_err(|error| bad(id::TLS_CA_CERT_FILE, error))?;
-        let verifier = ClientVerifier { authorities: Arc::clone(&authorities), signed };
-        Ok::<Arc<dyn ClientCertVerifier>, Error>(Arc::new(verifier))
+        let signed = if auth_clients == "optional" { signed.allow_unauthenticated() } else { signed };
+        let signed = signed.build().map_err(|error| bad(id::TLS_CA_CERT_FILE, error))?;
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier { authorities, signed }))
     };
-    let server = |verifier: Arc<dyn ClientCertVerifier>| {
-        let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
-        let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?;
-        let resolver = Arc::new(SingleCertAndKey::from(key.clone()));
-        let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
-        server.ignore_client_order = config.flag(id::TLS_PREFER_SERVER_CIPHERS);
-        // The server stores no sessions: clients keep them, encrypted.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        if config.flag(id::TLS_SESSION_CACHING) {
-            server.ticketer = tickets::with_timeout(config.int(id::TLS_SESSION_CACHE_TIMEOUT) as u32)
-                .map_err(|error| bad(id::TLS_SESSION_CACHING, error))?;
-        } else {
-            server.send_tls13_tickets = 0;
-        }
-        Ok::<_, Error>(Arc::new(server))
+    let mut server = match key {
+        Some(key) => builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+        None => builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new())),
     };
-    let mut tls = Tls::default();
-    if for_clients {
-        let verifier = if wanted == "no" { Arc::new(NoClientAuth) } else { verifier(wanted == "optional")? };
-        tls.clients = Some(server(verifier)?);
+    server.ignore_client_order = config.flag(id::TLS_PREFER_SERVER_CIPHERS);
+    // The server stores no sessions: clients keep them, encrypted.
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    if config.flag(id::TLS_SESSION_CACHING) {
+        server.ticketer = tickets::with_timeout(config.int(id::TLS_SESSION_CACHE_TIMEOUT) as u32)
+            .map_err(|error| bad(id::TLS_SESSION_CACHING, error))?;
+    } else {
+        server.send_tls13_tickets = 0;
     }
-    if for_links {
-        let own = match config.path(id::TLS_CLIENT_CERT_FILE) {
-            Some(_) => self::key(config, id::TLS_CLIENT_CERT_FILE, id::TLS_CLIENT_KEY_FILE, &provider)?,
-            None => key.clone(),
-        };
-        let algorithms = provider.signature_verification_algorithms;
-        let signed = NodeVerifier { authorities: Arc::clone(&authorities), algorithms };
-        let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
-        let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?.dangerous();
-        let mut client = builder
-            .with_custom_certificate_verifier(Arc::new(signed))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-        client.resumption = Resumption::disabled();
-        tls.links = Some(link::Tls {
-            acceptor: server(verifier(false)?)?.into(),
-            connector: Arc::new(client).into(),
-        });
-    }
-    Ok(tls)
+    Ok(Arc::new(server))
 }
 
 /// The setup for connections to other servers. If `config` names authorities, any certificate that they have signed is
@@ -197,14 +228,13 @@ pub(crate) fn connector(config: &Config) -> Result<tokio_rustls::TlsConnector, E
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(config)?);
     let builder = builder.map_err(|error| bad(id::TLS_PROTOCOLS, error))?;
-    let builder =
-        if [id::TLS_CA_CERT_FILE, id::TLS_CA_CERT_DIR].into_iter().any(|id| config.path(id).is_some()) {
-            let algorithms = provider.signature_verification_algorithms;
-            let signed = NodeVerifier { authorities: Arc::new(authorities(config)?), algorithms };
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(signed))
-        } else {
-            builder.with_root_certificates(system_authorities()?)
-        };
+    let builder = if names_authorities(config) {
+        let algorithms = provider.signature_verification_algorithms;
+        let signed = NodeVerifier { authorities: Some(Arc::new(authorities(config)?)), algorithms };
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(signed))
+    } else {
+        builder.with_root_certificates(system_authorities()?)
+    };
     let own = [(id::TLS_CLIENT_CERT_FILE, id::TLS_CLIENT_KEY_FILE), (id::TLS_CERT_FILE, id::TLS_KEY_FILE)];
     let client = match own.into_iter().find(|(cert, _)| config.path(*cert).is_some()) {
         Some((cert, private)) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key(

@@ -120,6 +120,10 @@ pub mod client_flag {
     pub(crate) const LEAVES: u32 = 1 << 19;
     /// Has made an attempt of its blocking request, and not gone back to waiting.
     pub(crate) const ATTEMPTS: u32 = 1 << 18;
+    /// Its request counts as blocked, but has not had to wait for other clients or for missing replicas. So it goes on if the input ends.
+    pub(crate) const PROCEEDS: u32 = 1 << 20;
+    /// Its node stops, and waits until it has run what has arrived.
+    pub(crate) const FINISHES: u32 = 1 << 24;
     /// Connected to `sentinel-port`.
     pub(crate) const SENTINEL: u32 = 1 << 21;
     /// Has shown there that it is StackExchange.Redis.
@@ -136,9 +140,11 @@ pub mod client_flag {
     pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
     /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.
     pub(crate) const HEARS_SHARE: u32 = 1 << 15;
-    /// Has gone while this node had no lease, or after a long wait. Its requests are not retried, as they could undo its newer
-    /// writes at another node. Also set for a provisional session that is not confirmed.
+    /// Has gone while this node had no lease, so its requests could undo its newer writes at another node. They are not begun or
+    /// retried. Also set if it has timed out and sent only reads, and for a provisional session that is not confirmed.
     pub(crate) const GAVE_UP: u32 = 1 << 23;
+    /// Speaks memcached's protocol.
+    pub(crate) const MEMCACHED: u32 = 1 << 27;
     /// Has sent PSYNC.
     pub(crate) const FOLLOWER: u32 = 1 << 25;
     /// Used by the typed API of the program that embeds the node, or for the State Server. What is configured for clients from outside does not
@@ -296,6 +302,11 @@ impl ClientShared {
     /// Whether its request waits for a key, on this or another node.
     pub fn is_blocked(&self) -> bool {
         self.has_flag(client_flag::WAITS_ELSEWHERE) || self.waiter.lock().is_some()
+    }
+
+    /// Whether it is blocked for as long as others please.
+    pub(crate) fn waits_for_others(&self) -> bool {
+        !self.has_flag(client_flag::PROCEEDS) && self.is_blocked()
     }
 
     /// Ends its wait for a key, so that it gets no element from then on; returns false if it is not waiting.

@@ -185,6 +185,8 @@ pub struct Cluster {
     port: AtomicU16,
     failovers: AtomicU64,
     begun_empty: AtomicU64,
+    /// Whether this process has given up its stored metadata for the leader's: see `cluster/consensus/fork.rs`.
+    pub(crate) has_forked: AtomicBool,
     /// See `losses.rs`.
     last_loss: AtomicU64,
 }
@@ -270,7 +272,7 @@ impl Cluster {
     /// This node's credentials, if it may connect to other nodes.
     pub fn identity(&self) -> Option<Identity> {
         let identity = self.identity.read().clone()?;
-        Some(Identity { tls: self.tls.read().clone(), ..identity })
+        Some(Identity { tls: self.tls(), ..identity })
     }
 
     /// The number of this process among those of its node, once it has credentials.
@@ -283,9 +285,9 @@ impl Cluster {
         *self.tls.write() = tls;
     }
 
-    /// The setup for new links, if `tls-cluster` is on.
+    /// The setup for new links, if they are to be encrypted.
     pub(crate) fn tls(&self) -> Option<Tls> {
-        self.tls.read().clone()
+        self.tls.read().clone().or_else(|| self.protection.followed_tls())
     }
 
     /// Sets this node's credentials for links to other nodes.
@@ -609,7 +611,7 @@ mod tests {
     }
 
     /// A node died between the agreement on a region's step and the move of its keys. Requests for the step's partitions got
-    /// no reply until all other partitions were served again, which may take ten minutes.
+    /// no reply until all other partitions were served again, which may take long.
     #[test]
     fn a_misfiled_partition_counts_as_unserved_while_any_other_is() {
         let state = crate::state::State::new(Default::default(), 1, Default::default());

@@ -1,10 +1,12 @@
 //! Compression of strings, as a matter of this node alone: which databases use it, and how it shares their memory.
 //!
 //! Each partition decides which of its strings are compressed (`store/db/compression.rs`). It is asked to whenever its memory is
-//! counted, so a request, a replica or a catch-up is never charged for the plain size. Each database has a dictionary of its own
+//! counted, so a request, a replica or a catch-up is never charged for the plain size. Each database has dictionaries of its own
 //! (`compression/codec.rs`), so the size of one cache's values tells nothing about another's.
 
 mod codec;
+mod encoders;
+mod kinds;
 mod learning;
 
 use super::caches::bit;
@@ -38,8 +40,6 @@ const HOT_EVICTING_PERCENT: usize = 101;
 /// How long a request compresses to make room. If that has freed less than so many bytes, it had better evict.
 const ROOM_TIMEOUT_NS: u64 = 500_000;
 const MIN_GAIN_BYTES: usize = 4 << 10;
-/// A larger database is not swept while its log is loaded. That would take long, and gain only a megabyte or two.
-const MAX_SWEPT_AT_LOAD_BYTES: usize = 64 << 20;
 
 /// The compression of a node.
 pub(crate) struct Compression {
@@ -93,6 +93,16 @@ impl Compression {
         known.unwrap_or_else(|| {
             Arc::clone(self.codecs.write().entry(db).or_insert_with(|| Arc::new(Codec::new())))
         })
+    }
+
+    /// The databases in which more may be compressed, with their codecs.
+    fn active(&self) -> Vec<(usize, Arc<Codec>)> {
+        if !self.has_been_on() {
+            return Vec::new();
+        }
+        let codecs = self.codecs.read();
+        let used = codecs.iter().filter(|(db, codec)| self.is_on(**db) && codec.has_work());
+        used.map(|(db, codec)| (*db, Arc::clone(codec))).collect()
     }
 
     /// Drops what was learnt from database `db`, which is being flushed or swapped.
@@ -272,23 +282,78 @@ impl State {
         }
     }
 
-    /// Blocks while a dictionary is trained and brought into use. Call this between the records of a log, which would otherwise outrun
-    /// the dictionaries that its strings have had.
+    /// Blocks while a dictionary is trained, and brings it into use if memory is short. Call this between the records of a log, which
+    /// would otherwise outrun the dictionaries that its strings have had.
     pub(crate) fn keep_up_with_log(&self) {
-        if !self.compression.has_been_on() {
-            return;
-        }
-        let is_training = |(_, codec): &(&usize, &Arc<Codec>)| codec.has_trainer();
-        let training = self.compression.codecs.read().iter().find(is_training).map(|(db, _)| *db);
-        let Some(db) = training else { return };
-        let codec = self.compression.codec(db);
-        codec.wait_for_training();
-        if self.usage.of(db) < MAX_SWEPT_AT_LOAD_BYTES {
-            let unfinished = *codec.unfinished.lock();
-            for number in unfinished.iter() {
-                while self.finish_step(number, db).is_some_and(|progress| !progress.is_finished) {}
+        for (db, codec) in self.compression.active() {
+            codec.wait_for_training();
+            if Scope::of(self, db).is_over(self) {
+                self.finish_sweep(db, &codec);
             }
         }
+    }
+
+    /// Whether a node that is being sent copies has to pause, as they would fill it before its first dictionaries are in use. Takes a
+    /// step towards that.
+    #[inline]
+    pub(crate) fn lags_behind_copies(&self) -> bool {
+        self.compression.has_been_on()
+            && self.eviction.copies.are_moving.load(Relaxed)
+            && self.step_for_copies()
+    }
+
+    fn step_for_copies(&self) -> bool {
+        let began_ns = uptime_ns();
+        for (db, codec) in self.compression.active() {
+            if !codec.is_new() || self.is_within(db, AMPLE_PERCENT) {
+                continue;
+            }
+            let unfinished = *codec.unfinished.lock();
+            for number in unfinished.iter() {
+                let is_unfinished =
+                    self.finish_step(number, db).is_some_and(|progress| !progress.is_finished);
+                if is_unfinished || uptime_ns() - began_ns >= ROOM_TIMEOUT_NS {
+                    return true;
+                }
+            }
+            if codec.is_worth_awaiting(true) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Has the strings that were loaded before their dictionaries use them. Returns each database with the bytes that it has gained.
+    /// This may block.
+    pub(crate) fn recompress_loaded(&self) -> Vec<(usize, usize)> {
+        Vec::from_iter(
+            self.compression.active().into_iter().map(|(db, codec)| (db, self.finish_sweep(db, &codec))),
+        )
+    }
+
+    /// Compresses all that it can in the databases that are over their limits, now that a file is loaded. This may block.
+    pub(crate) fn finish_compressing_loaded(&self) {
+        for (db, codec) in self.compression.active() {
+            if Scope::of(self, db).is_over(self) {
+                codec.hurry();
+                codec.wait_for_training();
+                self.finish_sweep(db, &codec);
+            }
+        }
+    }
+
+    /// Completes the sweep of database `db` in the partitions that are free; returns the bytes gained.
+    fn finish_sweep(&self, db: usize, codec: &Codec) -> usize {
+        let (unfinished, mut freed) = (*codec.unfinished.lock(), 0);
+        for number in unfinished.iter() {
+            while let Some(progress) = self.finish_step(number, db) {
+                freed += progress.freed;
+                if progress.is_finished {
+                    break;
+                }
+            }
+        }
+        freed
     }
 
     /// Takes a step of housekeeping in the partition with this `number`; returns whether there is more to do. Without `may_sweep`, it

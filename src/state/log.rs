@@ -159,14 +159,14 @@ impl Log {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Applies `appendonly` and `appendfsync`.
-    pub(crate) fn configure(&self, config: &Config) {
+    /// Applies the directives, for a node that `is_member` of a cluster or not.
+    pub(crate) fn configure(&self, config: &Config, is_member: bool) {
         let policy = config.choice(id::APPENDFSYNC);
         self.syncs_always.store(policy == "always", Ordering::Relaxed);
         self.syncs_never.store(policy == "no", Ordering::Relaxed);
         // INFO shows the first base as scheduled from the reply on, so that a client can wait for its end.
         let mut status = self.status.lock();
-        status.is_scheduled |= config.flag(id::APPENDONLY) && !self.is_on();
+        status.is_scheduled |= config.wants_log(is_member) && !self.is_on();
         drop(status);
         self.order(|_| {});
     }

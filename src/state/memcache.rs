@@ -90,6 +90,8 @@ pub struct Memcache {
     pub prefixes: Prefixes,
     /// Users that may connect, if a file lists them.
     pub logins: logins::Logins,
+    /// At a gateway: whether a member has `memcached-flush-all no`.
+    pub(crate) nodes_refuse_flush: AtomicBool,
     /// Connections that watch events.
     pub watchers: watchers::Watchers,
     /// The sockets on which the node accepts connections of this protocol, by file descriptor.

@@ -21,8 +21,8 @@ pub mod pubsub;
 pub(crate) mod readiness;
 pub(crate) mod regions;
 pub mod replication;
+pub(crate) mod restrictions;
 mod room;
-pub(crate) mod saved;
 pub mod scripts;
 pub(crate) mod search;
 pub(crate) mod skipped;
@@ -54,6 +54,8 @@ pub struct State {
     pub config: Config,
     /// Users and their permissions.
     pub acl: acl::Acl,
+    /// The commands that are renamed: by this node, and at a gateway also by the members.
+    pub(crate) renamed: sync::read_mostly::ReadMostly<restrictions::Renamed>,
     /// The named caches.
     pub(crate) caches: caches::Caches,
     /// The servers that databases stand in front of.
@@ -177,21 +179,24 @@ impl State {
         cluster.read_leases.allow(config.read_locally());
         cluster.order_all_writes(config.ordering_all_writes());
         let log = Arc::new(log::Log::new(workers));
-        log.configure(&config);
+        log.configure(&config, false);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
         let keyspace = keyspace::Keyspace::for_workers(databases, workers);
         keyspace.limit_databases(config.size(id::DATABASES));
         keyspace.begin_with(keyspace::partition::Unsharded(config.unsharded()));
         let switches = || config.switches.clone();
         config.switches.set(Features::RENAMES, !config.renamed().is_empty());
+        let renamed = sync::read_mostly::ReadMostly::<restrictions::Renamed>::new(workers);
+        renamed.write().extend_from_slice(config.renamed());
         let caches = caches::Caches::default();
         caches.configure(&config);
         let upstreams = upstream::Upstreams::new(switches());
         let configured = config.upstreams().unwrap_or_default();
         let warm = warm::Warm::new(&configured);
-        upstreams.configure(configured, config.without_upstream());
+        upstreams.configure(configured, &config);
         let state = State {
             acl,
+            renamed,
             caches,
             upstreams,
             certificates: Default::default(),
@@ -255,6 +260,7 @@ impl State {
     /// Makes this node, which is called `me`, serve nothing until it is in a cluster and knows its settings.
     pub(crate) fn await_cluster(&self, me: crate::cluster::metadata::NodeId) {
         self.cluster.turn_on(me);
+        self.configure_log();
         self.cluster.learn_settings();
         self.config.switches.set(crate::config::features::Features::NEW_GATEWAY, self.cluster.is_gateway());
         self.doubt_sessions();
@@ -275,14 +281,41 @@ impl State {
     /// Whether replies may wait for something that can fail: for replicas, or for a sync of the log.
     #[inline(always)]
     pub(crate) fn confirms_replies(&self) -> bool {
-        self.cluster.is_on() || self.log.confirms()
+        self.cluster.is_on() || self.log.confirms() || self.warm.is_on()
     }
 
     /// Whether the node keeps its data on disk: it is configured to, or has saved or loaded a snapshot.
     pub(crate) fn keeps_data(&self) -> bool {
         let status = self.snapshots.status();
         let has_snapshot = status.saves > 0 || status.load.keys > 0;
-        has_snapshot || self.config.flag(id::APPENDONLY) || snapshots::has_rules(&self.config)
+        has_snapshot || self.wants_log() || self.wants_snapshots()
+    }
+
+    /// Whether the node is to write the append-only log.
+    pub(crate) fn wants_log(&self) -> bool {
+        self.config.wants_log(self.cluster.is_on())
+    }
+
+    /// Whether the node is to save snapshots by the rules of `save`.
+    pub(crate) fn wants_snapshots(&self) -> bool {
+        self.config.wants_snapshots(self.cluster.is_on())
+    }
+
+    /// Whether `save` has the node keep its data by snapshots, so that it saves one when it stops.
+    pub(crate) fn relies_on_snapshots(&self) -> bool {
+        !self.cluster.is_on() && self.wants_snapshots()
+    }
+
+    /// Whether writes are refused, as they cannot be saved in a snapshot.
+    pub(crate) fn cannot_save(&self) -> bool {
+        self.snapshots.is(snapshots::Condition::Failed)
+            && self.config.flag(id::STOP_WRITES_ON_BGSAVE_ERROR)
+            && self.wants_snapshots()
+    }
+
+    /// Turns the log on or off, after a change of the directives or when the node has become a member.
+    pub(crate) fn configure_log(&self) {
+        self.log.configure(&self.config, self.cluster.is_on());
     }
 
     /// Notifies the clients that watch or cache `key`, and the replicas, that `by` changed it.
@@ -386,8 +419,8 @@ impl State {
         if self.log.is_on() && self.keyspace.sharding().unsharded != unsharded {
             self.log.append(log::item::Item::Sharding(self.keyspace.sharding().unsharded.0));
         }
-        if change.touches(id::APPENDONLY) || change.touches(id::APPENDFSYNC) {
-            self.log.configure(&self.config);
+        if crate::config::persistence::DIRECTIVES.into_iter().any(|id| change.touches(id)) {
+            self.configure_log();
         }
         if let Some(lines) = logins {
             self.memcache.logins.replace(lines);

@@ -2,11 +2,8 @@
 //! means for requests. `persistence/` does the work.
 
 use super::export::Dialect;
-use super::saved::SavedFiles;
 use super::sync::event_count::EventCount;
-use super::sync::mailbox::Mailbox;
 use crate::config::features::{Features, Switches};
-use crate::config::{Config, id};
 use crate::state::sync::turns::Turns;
 use bytes::Bytes;
 use crossbeam::channel::Sender;
@@ -64,7 +61,7 @@ pub struct Reload {
 /// How a node stops.
 #[derive(Clone, Copy, Default)]
 pub struct Stop {
-    /// Whether it saves a snapshot; if not said, it does when `save` is set.
+    /// Whether it saves a snapshot; if not said, a lone node does when `save` is set.
     pub(crate) saves: Option<bool>,
     /// Whether it stops even if that fails.
     pub(crate) is_forced: bool,
@@ -90,7 +87,7 @@ pub(crate) enum Purpose {
     Foreground,
     /// To be saved in the background.
     Background,
-    /// The same, but only by nodes that have `save` set.
+    /// The same, but only by nodes that follow rules of `save`.
     Rules,
     /// To be sent to a client, in Valkey's dialect or in Redis's.
     Export { for_valkey: bool },
@@ -172,9 +169,6 @@ impl From<SnapshotError> for String {
 /// A question to the thread that takes a snapshot, and what to do with its answer.
 pub(crate) type Inquiry = (Ask, Box<dyn FnOnce(Result<Bytes, SnapshotError>) + Send>);
 
-/// What to do once the cluster has saved, or has failed to.
-pub(crate) type Request = Box<dyn FnOnce(Result<(), String>) + Send>;
-
 /// The figures that INFO reports, and the plans.
 #[derive(Default)]
 pub(crate) struct Status {
@@ -231,10 +225,6 @@ pub(crate) struct Snapshots {
     pub(crate) max_backlog: AtomicUsize,
     /// When a write whose client is still there last found no room to encode a large value, as the uptime.
     pub(crate) write_waited_ns: AtomicU64,
-    /// The snapshots of a member of a cluster.
-    pub(crate) files: Mutex<SavedFiles>,
-    /// Those who want the cluster to save at once.
-    pub(crate) requests: Mailbox<Request>,
     /// Counts the changes of the conditions.
     changes: EventCount,
     /// The number of [`DumpNotice`]s.
@@ -318,11 +308,6 @@ impl Snapshots {
         self.is_loading() || self.is(Condition::Held)
     }
 
-    /// Whether writes are refused, as they cannot be saved.
-    pub(crate) fn refuse_writes(&self, config: &Config) -> bool {
-        self.is(Condition::Failed) && config.flag(id::STOP_WRITES_ON_BGSAVE_ERROR) && has_rules(config)
-    }
-
     /// Whether writes have to wait for the disk.
     pub(crate) fn are_behind(&self) -> bool {
         self.backlog.load(Ordering::Relaxed) > self.max_backlog.load(Ordering::Relaxed)
@@ -356,9 +341,4 @@ impl Status {
     pub(crate) fn is_in_progress(&self) -> bool {
         self.saving.is_some() || self.is_coordinating
     }
-}
-
-/// Whether `save` is set.
-pub(crate) fn has_rules(config: &Config) -> bool {
-    !config.text(id::SAVE).is_empty()
 }

@@ -10,6 +10,7 @@ use super::caches::bit;
 use super::clients::Mail;
 use super::sync::event_count::EventCount;
 use super::{State, unix_ms};
+use crate::config::Config;
 use crate::config::cache::MAX_CACHES;
 use crate::config::features::{Features, Switches};
 use crate::config::upstream::{Kind, Mode, Server, Settings};
@@ -224,9 +225,8 @@ pub(crate) struct Upstreams {
     warm: AtomicU64,
     proxied: AtomicU64,
     proxied_to_redis: AtomicU64,
-    /// The databases whose keys stay here although clients may take them for the servers', until that has been logged.
-    unexpected: AtomicU64,
-    warned: AtomicU64,
+    /// The databases that a proxy would keep in its own memory, although nobody has asked for that.
+    undeclared: AtomicU64,
     /// By database; the last stands for all further ones.
     all: RwLock<Vec<Option<Arc<Upstream>>>>,
     version: EventCount,
@@ -239,12 +239,12 @@ impl Upstreams {
         Upstreams { switches, ..Upstreams::default() }
     }
 
-    /// Takes over the settings of each database, and the set of those that are `declared` to have no servers.
-    pub(crate) fn configure(&self, configured: Vec<Option<Settings>>, declared: u64) {
+    /// Takes over the `configured` settings of each database, which come from `config`.
+    pub(crate) fn configure(&self, configured: Vec<Option<Settings>>, config: &Config) {
         let mut all = self.all.write();
         let before = std::mem::take(&mut *all);
         let mut known = Vec::from_iter(before.iter().flatten().cloned());
-        let (mut warm, mut proxied) = (0, 0);
+        let (mut warm, mut proxied, is_proxy) = (0, 0, config.is_proxy_of(&configured));
         for (db, settings) in configured.into_iter().enumerate() {
             all.push(settings.map(|settings| {
                 *if settings.mode == Mode::Warm { &mut warm } else { &mut proxied } |= bit(db);
@@ -258,9 +258,8 @@ impl Upstreams {
         if proxied != 0 {
             self.switches.set(Features::PROXY, true);
         }
-        let is_proxy = proxied & bit(0) != 0;
-        let known = proxied | warm | declared | self.warned.load(Relaxed);
-        self.unexpected.store(if is_proxy { !known } else { 0 }, Relaxed);
+        let known = proxied | warm | config.without_upstream();
+        self.undeclared.store(if is_proxy { !known } else { 0 }, Relaxed);
         for (db, old) in before.iter().enumerate().filter_map(|(db, old)| Some((db, old.as_ref()?))) {
             let new = all.get(db).and_then(Option::as_ref);
             if !new.is_some_and(|new| Arc::ptr_eq(&new.ejections, &old.ejections)) {
@@ -283,18 +282,10 @@ impl Upstreams {
         }
     }
 
-    /// Notes a write to database `db`, which is not in proxy mode.
+    /// Whether this is a proxy that refuses database `db`, as that has neither servers nor `upstream=none`.
     #[inline]
-    pub(crate) fn note_own_write(&self, db: usize) {
-        if self.unexpected.load(Relaxed) & bit(db) != 0
-            && self.unexpected.fetch_and(!bit(db), Relaxed) & bit(db) != 0
-        {
-            self.warned.fetch_or(bit(db), Relaxed);
-            tracing::warn!(
-                "a client writes to database {db}, which has no upstream servers: its keys stay in Shoal's own memory, and are lost \
-                 in a restart unless they are saved. Set `databases 1` to refuse that, or declare a cache with db={db} upstream=none"
-            );
-        }
+    pub(crate) fn is_undeclared(&self, db: usize) -> bool {
+        self.undeclared.load(Relaxed) & bit(db) != 0
     }
 
     /// Notes that the servers of an `upstream` take only commands on keys.

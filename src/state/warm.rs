@@ -7,6 +7,7 @@
 //! upstream (`write_back.rs`). The command does not wait for that, but its reply waits for the first attempt (`receipt.rs`).
 
 mod fetch;
+pub(crate) mod listing;
 pub(crate) mod notes;
 pub(crate) mod plan;
 mod receipt;
@@ -24,11 +25,12 @@ use super::stats::{Counter, Stats};
 use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use crate::config::upstream::Settings;
+use listing::Listing;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use write_back::Flush;
 
 /// A hash of a server's address and database.
@@ -45,10 +47,20 @@ const RECENT_SAMPLES: usize = 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     Read,
+    /// It only reads the key, but a write may build on what it finds.
+    Source,
     /// It may change the key, and depends on its old value.
     Update,
+    /// It deletes the key, whatever that holds.
+    Delete,
     /// Neither its effect nor its reply depends on the old value.
     Replace,
+}
+
+impl Access {
+    pub(crate) fn writes(self) -> bool {
+        !matches!(self, Access::Read | Access::Source)
+    }
 }
 
 /// Why a request cannot use a key. It has changed nothing.
@@ -107,8 +119,9 @@ pub(crate) enum Job {
     Fetch(Arc<Fetch>),
     Flush {
         flush: Arc<Flush>,
-        _promise: Promise,
+        promise: Promise,
     },
+    List(Arc<Listing>),
     /// Forgets the writes that the earlier servers of this database have missed.
     ForgetPast(usize),
 }
@@ -118,6 +131,7 @@ impl Drop for Job {
         match self {
             Job::Fetch(fetch) => fetch.end(Outcome::Failed(Refusal::Silent)),
             Job::Flush { flush, .. } => _ = flush.failed_at.set(vec![ALL_SERVERS.into()]),
+            Job::List(listing) => listing.end(Err(listing::SILENT)),
             Job::ForgetPast(_) => {}
         }
     }
@@ -187,6 +201,7 @@ pub(crate) struct Warm {
     held_until_ms: AtomicI64,
     jobs: Mutex<Vec<Job>>,
     started: EventCount,
+    listings: Mutex<Vec<Weak<Listing>>>,
     /// Reads and hits at recent times, the oldest first.
     samples: Mutex<VecDeque<(u64, u64)>>,
     /// The number of keys whose latest write-back has failed.
@@ -254,7 +269,7 @@ impl Warm {
     /// Starts `flush`, unless another partition has.
     pub(crate) fn start_flush(&self, flush: &Arc<Flush>) {
         if let Some(promise) = flush.unstarted.lock().take() {
-            self.start(Job::Flush { flush: Arc::clone(flush), _promise: promise });
+            self.start(Job::Flush { flush: Arc::clone(flush), promise });
         }
     }
 

@@ -71,6 +71,12 @@ impl Compressed<'_> {
     }
 }
 
+/// Hashes of the *grams* of `bytes`, its runs of eight bytes, at every so many places. Strings that share grams shrink together.
+pub(crate) fn grams(bytes: &[u8], step: usize) -> impl Iterator<Item = u32> {
+    let hash = |gram: &[u8; 8]| (u64::from_le_bytes(*gram).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as u32;
+    bytes.windows(8).step_by(step).filter_map(<[u8]>::first_chunk).map(hash)
+}
+
 /// Whether it is worth trying to compress `plain`. Much of what clients store is compressed or encrypted already.
 pub(super) fn may_shrink(plain: &[u8]) -> bool {
     const RUN_BYTES: usize = 16;
@@ -105,7 +111,7 @@ pub(crate) mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         let samples = Vec::from_iter((0..400).map(|_| record(1, 600, &mut rng)));
         let lens = Vec::from_iter(samples.iter().map(Vec::len));
-        let trained = Encoder::train(&samples.concat(), &lens).expect("there are enough samples");
+        let trained = Encoder::train(&samples.concat(), &lens, 16 << 10).expect("there are enough samples");
         for len in [600, 5000, MAX_BYTES - 30] {
             let plain = record(1, len, &mut rng);
             let [without, with] =
@@ -113,7 +119,7 @@ pub(crate) mod tests {
             assert!(without.view().plain() == plain && with.view().plain() == plain);
             assert!(len > 600 || 2 * with.size() < without.size(), "{} {}", with.size(), without.size());
         }
-        assert!(Encoder::train(b"too few", &[7]).is_none());
+        assert!(Encoder::train(b"too few", &[7], 1024).is_none());
     }
 
     #[test]

@@ -12,6 +12,7 @@ use plan::{Plan, USAGE};
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -20,7 +21,8 @@ const SECRET_DIGITS: usize = 48;
 
 /// Runs the command with the arguments after `init`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    tool::run("init", USAGE, FAILED, Plan::parse(args), async |plan| {
+    tool::run("init", USAGE, FAILED, Plan::parse(args), async |mut plan| {
+        plan.avoid_ports(is_in_use)?;
         let secrets = Secrets { cluster: new_secret()?, password: new_secret()? };
         let mut made = Vec::new();
         if let Err(why) = write_all(&plan, &secrets, &mut made) {
@@ -30,6 +32,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         io::stdout().write_all(steps::of(&plan).as_bytes()).map(|()| 0).map_err(|error| error.to_string())
     })
+}
+
+fn is_in_use(host: &str, port: u16) -> bool {
+    TcpListener::bind((host, port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 fn new_secret() -> Result<String, String> {

@@ -7,6 +7,7 @@ use super::attempts::variants;
 use crate::cluster::link::{Admission, Identity};
 use crate::config::{Config, id};
 use crate::state::State;
+use crate::state::cluster::protection::requires_certificates;
 use crate::state::cluster::users::Users;
 use crate::transport;
 
@@ -23,7 +24,8 @@ pub(super) fn of(state: &State) -> Option<Admission> {
     };
     let protection = &state.cluster.protection;
     let optional_tls = protection.optional_tls.read().clone();
-    Some(Admission { identities, optional_tls, plain_members: protection.unmarked() })
+    let takes_plain_gateways = !requires_certificates(&state.config);
+    Some(Admission { identities, optional_tls, plain_members: protection.unmarked(), takes_plain_gateways })
 }
 
 /// Whether a process that can open a link needs nothing but a password to be a client: no certificate, and no access to
@@ -34,8 +36,8 @@ fn is_password_enough(config: &Config) -> bool {
     if is_open(id::PORT) {
         true
     } else if is_open(id::TLS_PORT) || is_open(id::MEMCACHED_TLS_PORT) {
-        // Encrypted links require a certificate of the same authorities.
-        config.flag(id::TLS_CLUSTER) || config.choice(id::TLS_AUTH_CLIENTS) != "yes"
+        // Links and clients have the same authorities.
+        requires_certificates(config) || config.choice(id::TLS_AUTH_CLIENTS) != "yes"
     } else {
         !has_socket(id::UNIXSOCKET) && !has_socket(id::MEMCACHED_UNIXSOCKET)
     }

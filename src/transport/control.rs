@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 /// Maximum length of an answer to CLUSTER NODES that a joining node reads.
@@ -51,13 +51,23 @@ pub(crate) struct ControlLinks {
     incoming: UnboundedSender<Incoming>,
     /// All open links with each node, whichever side opened them.
     open: Arc<Mutex<HashMap<NodeId, Vec<Sender>>>>,
+    ended: Arc<Notify>,
 }
 
 impl ControlLinks {
     /// Creates the set of links, and the receiver of their events.
     pub(crate) fn new(state: Arc<State>) -> (ControlLinks, UnboundedReceiver<Incoming>) {
         let (incoming, came) = unbounded_channel();
-        (ControlLinks { state, links: Arc::default(), incoming, open: Arc::default() }, came)
+        (
+            ControlLinks {
+                state,
+                links: Arc::default(),
+                incoming,
+                open: Arc::default(),
+                ended: Arc::default(),
+            },
+            came,
+        )
     }
 
     /// The processes with which a link is open, whichever side opened it. Gateways do not count.
@@ -80,12 +90,9 @@ impl ControlLinks {
         }
     }
 
-    /// Whether another node than `member` has last answered at its address. One without the cluster's key proves nothing more.
-    pub(crate) fn has_found_other(&self, member: &Member) -> bool {
-        let is_other = |error: &LinkError| {
-            matches!(error, LinkError::OtherNode { .. } | LinkError::WrongSecret | LinkError::NoSecret { .. })
-        };
-        self.last_error(member).as_deref().is_some_and(is_other)
+    /// Ready once a link with another member has ended, in any way. Only one task may wait for this.
+    pub(crate) async fn any_ended(&self) {
+        self.ended.notified().await;
     }
 
     fn last_error(&self, member: &Member) -> Option<Arc<LinkError>> {
@@ -223,6 +230,9 @@ impl ControlLinks {
         };
         let end = link.run(asked).await;
         tracing::debug!("a link with node {node:016x} has ended: {end}");
+        if !is_gateway(node) {
+            self.ended.notify_one();
+        }
         let mut open = self.open.lock();
         let mut left = open.remove(&node).unwrap_or_default();
         left.retain(|other| !other.is_same(&sender));
@@ -237,6 +247,11 @@ impl ControlLinks {
             let _ = self.incoming.send(Incoming::Gone(node));
         }
     }
+}
+
+/// Why there is no link, if `error` is of [`ControlLinks::link`] or [`ControlLinks::ask`] and tells that.
+pub(crate) fn cause_of(error: &io::Error) -> Option<&LinkError> {
+    error.get_ref()?.downcast_ref::<Arc<LinkError>>().map(|cause| &**cause)
 }
 
 async fn request(sender: &Sender, kind: u8, payload: &[u8], limit: Duration) -> io::Result<Vec<u8>> {

@@ -7,7 +7,6 @@ use super::{CONNECT_TIMEOUT, relay, time_for_attempts};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Route;
 use crate::cluster::metadata::NodeId;
-use crate::config::id;
 use crate::ordered::{VecMap, VecSet};
 use crate::process::until_due;
 use crate::state::State;
@@ -91,14 +90,14 @@ async fn keep_mark(state: &State) {
         if !cluster.is_on() || cluster.is_gateway() || !cluster.has_lease() {
             continue;
         }
-        let (map, me, wants_tls) = (cluster.map(), cluster.me(), state.config.flag(id::TLS_CLUSTER));
+        let (map, me, wants_tls) = (cluster.map(), cluster.me(), cluster.tls().is_some());
         let with_members = cluster.protection.links().into_iter().filter(|link| !is_gateway(link.node()));
         let (encrypted, plain): (Vec<_>, Vec<_>) =
             with_members.partition(|link| link.steering.terms().is_encrypted);
         let has_plain = !plain.is_empty();
         match (std::mem::replace(&mut was_exposed, wants_tls && has_plain), has_plain) {
             (false, true) if wants_tls => tracing::warn!(
-                "tls-cluster is yes, but some links stay plain until all members have it and trust each other's certificates"
+                "this node wants TLS (tls-cluster), but some links stay plain until all members want it and trust each other's certificates"
             ),
             (true, false) => tracing::info!("all links of this node are encrypted now"),
             _ => {}

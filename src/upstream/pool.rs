@@ -3,6 +3,7 @@
 use super::placement::Placement;
 use super::proxy::KnownCommands;
 use super::slots::Slots;
+use super::warm::Bookmarks;
 use super::{Exchange, readmission, upkeep};
 use crate::client::dialer::Dialer;
 use crate::client::pipeline::{Dialect, Failure, Pipeline, Purpose};
@@ -128,6 +129,7 @@ pub(crate) struct Pool {
     pub(super) commands: KnownCommands,
     /// For the servers that are known to have lost keys, the Unix time in ms until which they may have.
     pub(super) lossy_until_ms: RefCell<VecMap<ServerId, i64>>,
+    pub(super) bookmarks: RefCell<Bookmarks>,
 }
 
 impl Pool {
@@ -146,6 +148,7 @@ impl Pool {
             lacks_resp3: Rc::default(),
             commands: KnownCommands::default(),
             lossy_until_ms: RefCell::default(),
+            bookmarks: RefCell::default(),
             servers: RefCell::default(),
             slots: settings.kind.is_discovered().then(|| Slots::new(settings.servers.len())),
             upstream,

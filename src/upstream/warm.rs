@@ -7,6 +7,7 @@ mod ahead;
 mod checks;
 mod drain;
 mod flush;
+mod listing;
 mod memcached;
 mod notices;
 mod redis;
@@ -15,6 +16,7 @@ mod write_backs;
 
 pub(crate) use ahead::fetch_ahead;
 pub(crate) use drain::{before_import, drain};
+pub(super) use listing::Bookmarks;
 
 use super::{Pool, Target, pool};
 use crate::config::upstream::Kind;
@@ -240,8 +242,16 @@ async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
             // Wakes the forwarded requests that wait for this fetch.
             state.cluster.note_release();
         }
-        Job::Flush { flush, .. } => {
+        Job::List(asked) => {
+            asked.end(listing::list(&state, asked).await);
+            state.cluster.note_release();
+        }
+        Job::Flush { flush, promise } => {
             let failed_at = flush::flush(&state, flush, &notices).await;
+            if !failed_at.is_empty() {
+                promise.fail();
+            }
+            state.warm.note_removed(flush.db, None);
             counts.removals.add(failed_at.is_empty().into());
             let _ = flush.failed_at.set(failed_at);
             (0..=u8::MAX).for_each(|number| state.warm.note_due(number));

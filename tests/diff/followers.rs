@@ -29,8 +29,8 @@ impl Servers {
         let standbys = [three_nodes(binary)?, vec![Server::shoal(binary, &["--workers", "2"])?]];
         let mut followers = standbys.map(|standby| vec![(None, standby)]);
         for (source, all) in sources.sides().iter().zip(&mut followers) {
-            // This build of Redis 8 has no modules either.
-            source[0].connect().line("CONFIG SET repl-modules no")?;
+            // This build of Redis 8 has no modules either, and Redis 7.0 has no TTLs of fields.
+            source[0].connect().line("CONFIG SET repl-modules no repl-dialect common")?;
             for reference in ALL {
                 all.push((Some(*reference), vec![reference.start()?]));
             }

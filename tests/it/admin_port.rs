@@ -111,18 +111,22 @@ fn list<'a>(json: &'a Json, name: &str) -> &'a [Json] {
     json[name].as_array().unwrap_or_else(|| panic!("no {name} in {json}"))
 }
 
+const OPEN: [&str; 2] = ["--admin-without-password", "all"];
+
 /// Starts a node with its `admin-port` open.
 fn node(directives: &[&str]) -> (Server, Http) {
     let http = Http::at_free_port();
-    (harness::node(&[&["--admin-port", &http.port()], directives].concat()), http)
+    (harness::node(&[&["--admin-port", &http.port()], &OPEN[..], directives].concat()), http)
 }
 
 /// Starts three nodes, and waits until they have settled and are ready.
 fn cluster(directives: &[&str]) -> (Cluster, [Http; 3]) {
     let (mut cluster, all) = (Cluster { nodes: Vec::new() }, [(); 3].map(|()| Http::at_free_port()));
     for http in &all {
-        let node =
-            member_with(cluster.nodes.first(), &[&["--admin-port", &http.port()], directives].concat());
+        let node = member_with(
+            cluster.nodes.first(),
+            &[&["--admin-port", &http.port()], &OPEN[..], directives].concat(),
+        );
         cluster.nodes.push(node);
     }
     cluster.settle(3);

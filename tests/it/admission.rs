@@ -57,7 +57,7 @@ fn a_node_does_not_get_past_client_certificates_or_a_unix_socket() {
         let bus = address.port().to_string();
         let mut command = harness::command();
         command.args(["--port", "0", "--memcached-port", "0", "--bind", "127.0.0.1", "--cluster-port", &bus]);
-        command.args(files).args(directives);
+        command.args(files).args(["--tls-cluster", "no"]).args(directives);
         let node = Server::other(command, Some(address), None).expect("it starts");
         std::fs::write(node.dir().join("cluster-port"), bus).expect("written");
         assert_eq!(link(&node, &stranger(0)).is_ok(), admits, "{directives:?}");

@@ -13,7 +13,8 @@ use crate::harness::{self, text};
 const HOUR: i64 = 3600;
 const SESSIONS: usize = 90;
 const LOG: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
-const SNAPSHOT: [&str; 2] = ["--save", "3600 1"];
+/// Without a log, a member starts from its last SAVE.
+const SNAPSHOT: [&str; 2] = ["--save", ""];
 
 /// A machine, and the place of its node.
 struct Host {

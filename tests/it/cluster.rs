@@ -167,7 +167,7 @@ fn messages_and_scripts_are_spread_while_a_node_dies_and_returns() {
         Place { addr: victim.resp_addr(), cluster_port: cluster_port(&victim), dir: victim.dir().to_owned() };
     let mut again = harness::command();
     again.args(["--workers", "2"]);
-    place.tell(again.args(harness::NO_REBUILD_DELAY));
+    place.tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
     cluster.nodes.push(Server::other(again, Some(place.addr), None).expect("it starts again"));
     cluster.settle(3);
     is_over.store(true, Ordering::Relaxed);
@@ -193,7 +193,7 @@ fn a_node_changes_no_users_before_it_knows_them() {
     let place =
         Place { addr: victim.resp_addr(), cluster_port: cluster_port(&victim), dir: victim.dir().to_owned() };
     let mut again = harness::command();
-    place.tell(again.args(harness::NO_REBUILD_DELAY));
+    place.tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
     // These requests arrive before the node has received the metadata of its cluster.
     let early = std::thread::spawn(move || {
         loop {
@@ -358,7 +358,7 @@ mod long {
         std::fs::remove_file(place.dir.join("shoal-cluster.redb")).expect("it has been a member");
         let mut again = harness::command();
         again.args(["--workers", "2", "--join", &cluster.nodes[0].resp_addr().to_string()]);
-        place.tell(again.args(harness::NO_REBUILD_DELAY));
+        place.tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
         cluster.nodes.push(Server::other(again, Some(place.addr), None).expect("it starts again"));
         cluster.settle(3);
         cluster.await_that("it is replaced", || cluster.logs().contains("another one has its address"));

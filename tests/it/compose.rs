@@ -52,6 +52,8 @@ fn up(network: &Network, dir: &TempDir, first: usize) -> Cluster {
         hosts += &format!("{} {name}\n", network.node(space));
         fs::write(dir.join("hosts"), &hosts).expect("written");
         let addr = SocketAddr::from((network.node(space), PORT));
+        // The services get this from their environment.
+        let args = [&args[..], &["--cluster-secret", "of the test"]].concat();
         container(&network.space(space), dir, name, &args, addr)
     };
     let cluster = Cluster { nodes: services().into_iter().enumerate().map(start).collect() };
@@ -69,17 +71,18 @@ mod long {
         };
         let dir = TempDir::new().expect("a directory");
         let mut ids = Vec::new();
-        for first in 0..2 {
+        // The volumes keep the counts.
+        for (first, count) in [(0, 0), (1, 2)] {
             let mut cluster = up(&network, &dir, first);
             ids.push(cluster.nodes[0].connect().line("CLUSTER MYID").expect("a reply"));
             let mut client = cluster.nodes[0].connect();
             for key in 0..100 {
-                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(1));
+                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(count + 1));
             }
             cluster.nodes.remove(0);
             let mut client = cluster.nodes[1].connect();
             for key in 0..100 {
-                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(2));
+                assert_eq!(client.line(&format!("INCR key:{key}")).expect("a reply"), Value::Int(count + 2));
             }
         }
         assert_eq!(ids[0], ids[1], "the volume keeps a node's identity");

@@ -347,6 +347,8 @@ fn what_fits_only_compressed_loads_from_a_snapshot_and_from_the_log() {
         let Some(mut host) = Host::new(&[ON, LIMIT, ["--appendonly", log]].concat()) else { return };
         let mut client = host.start();
         fill(&mut client, 0..MANY);
+        // The log may have grown enough for a rewrite of its own.
+        await_rewrite(&mut client);
         assert!(!client.line(end).unwrap().is_error());
         await_rewrite(&mut client);
         host.stop();
@@ -373,6 +375,51 @@ fn strings_of_a_new_shape_fit_into_a_small_cache_and_load_from_its_log() {
     let mut client = host.start();
     assert!(of_cache(&mut client, "pages", "compression_saved_bytes") > 31 << 20);
     assert_eq!(pipeline(&mut client, ["DBSIZE", "SET more 1"]), [":10000", "+OK"]);
+}
+
+const KINDS: u64 = 10;
+
+/// Writes 4 MB of each kind, one kind after the other. Returns a `maxmemory` that leaves a quarter more than they take then.
+fn fill_kind_by_kind(client: &mut Client) -> String {
+    for kind in 1..=KINDS {
+        let replies =
+            pipeline(client, (0..1000).map(|n| format!("SET {kind}:{n} {}", record_of(kind, n, 3900))));
+        assert_eq!(replies.iter().find(|reply| *reply != "+OK"), None, "kind {kind}");
+    }
+    // Kinds that have come too quickly for their dictionaries get them when they are written again.
+    eventually_within(Duration::from_secs(60), "all kinds have dictionaries", || {
+        for kind in 1..=KINDS {
+            if client.line(&format!("MEMORY USAGE {kind}:0")).unwrap().int().is_some_and(|bytes| bytes > 600)
+            {
+                pipeline(client, (0..1000).map(|n| format!("SET {kind}:{n} {}", record_of(kind, n, 3900))));
+            }
+        }
+        info(client, "compression_saved_bytes") > 34 << 20
+    });
+    (info(client, "used_memory") / 4 * 5).to_string()
+}
+
+#[test]
+fn many_kinds_of_strings_fit_again_in_the_order_of_a_file() {
+    for (log, end, policy) in [("no", "SAVE", "allkeys-lru"), ("yes", "BGREWRITEAOF", "noeviction")] {
+        let settings = [ON, ["--appendonly", log], ["--maxmemory-policy", policy]].concat();
+        let mut first = node(&settings);
+        let mut client = first.connect();
+        let limit = fill_kind_by_kind(&mut client);
+        // The log may have grown enough for a rewrite of its own.
+        await_rewrite(&mut client);
+        assert!(!client.line(end).unwrap().is_error());
+        await_rewrite(&mut client);
+        signal(&first, "TERM");
+        first.wait(Duration::from_secs(60)).unwrap();
+        let dir = first.dir().display().to_string();
+        let second = node(&[&settings[..], &["--dir", &dir, "--maxmemory", &limit]].concat());
+        let mut client = second.connect();
+        eventually_within(Duration::from_secs(60), "it has loaded", || {
+            says(&mut client, "EXISTS none") == ":0"
+        });
+        assert_eq!(pipeline(&mut client, ["SET more 1", "DBSIZE"]), ["+OK", ":10001"], "{end}");
+    }
 }
 
 #[test]
@@ -416,4 +463,22 @@ fn what_fits_only_compressed_is_copied_to_a_new_node_and_loads_there_again() {
     copies::await_equal(&Vec::from_iter(&cluster.nodes), 2).unwrap();
     assert_whole(&mut cluster.nodes[2].connect(), 0..MANY + 500);
     assert!(cluster.nodes.iter().all(|node| info(&mut node.connect(), "compressed_keys") > MANY as u64 / 3));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn many_kinds_of_strings_fit_at_the_node_that_copies_them() {
+        let directives =
+            [ON, ["--maxmemory-policy", "allkeys-lru"], ["--cluster-lease-time", "5000"]].concat();
+        let mut cluster = Cluster { nodes: vec![member_with(None, &directives)] };
+        let mut client = cluster.nodes[0].connect();
+        let limit = fill_kind_by_kind(&mut client);
+        let directives = [&directives[..], &["--maxmemory", &limit]].concat();
+        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &directives));
+        cluster.await_that("all is copied", || cluster.status().contains("(2 possible now); 0 with fewer"));
+        copies::await_equal(&Vec::from_iter(&cluster.nodes), 2).unwrap();
+        assert_eq!(says(&mut client, "DBSIZE"), ":10000");
+    }
 }

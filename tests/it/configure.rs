@@ -112,7 +112,7 @@ fn supervised_auto_stays_in_the_foreground_only_under_a_service_manager() {
     let (dir, port) = (TempDir::new().expect("a directory"), free_port().expect("a free port"));
     let command = |port: u16| {
         let mut command = harness::command();
-        command.args(["--port", &port.to_string(), "--memcached-port", "0", "--workers", "1"]);
+        command.args(["--port", &port.to_string(), "--memcached-port", "0", "--workers", "1", "--save", ""]);
         command.args(["--daemonize", "yes", "--supervised", "auto", "--pidfile", "pid", "--logfile", "log"]);
         command.env_remove("NOTIFY_SOCKET").env_remove("UPSTART_JOB");
         command

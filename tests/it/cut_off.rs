@@ -81,7 +81,7 @@ mod long {
         let node = &cluster.nodes[0];
         let (resp, memcached) = (node.resp_addr(), node.memcached_addr());
         let ports = format!("CONFIG SET sentinel-port {sentinel_port} admin-port {admin_port}");
-        let mut admin = after(node, &[&ports]);
+        let mut admin = after(node, &[&ports, "CONFIG SET admin-without-password all"]);
         let [sentinel, http] = [sentinel_port, admin_port].map(|port| SocketAddr::new(resp.ip(), port));
         let mut site = Site::connect(aspnet::open_port(node));
         site.0.get_ref().set_read_timeout(Some(PATIENCE)).expect("a TCP socket");

@@ -238,6 +238,36 @@ fn all_nodes_of_a_cluster_take_the_policy_and_keep_keys_that_only_their_primarie
     cluster.await_that("keys are evicted", || number(&mut client, "DBSIZE") < 2000);
 }
 
+/// Reads 200 keys all the time, while many more with this `prefix` are written once. Returns how many of the former are evicted.
+fn hot_keys_lost(client: &mut Client, prefix: &str) -> usize {
+    let (value, mut lost) = ("x".repeat(1000), 0);
+    fill(client, "hot", 200, "");
+    for round in 0..60 {
+        // A node refuses writes if the primaries of its replicas stall.
+        pipeline(client, (0..300).map(|n| format!("SET {prefix}{round}-{n} {value}")));
+        let found = pipeline(client, (0..200).map(|n| format!("GETRANGE hot{n} 0 0")));
+        lost = found.iter().filter(|reply| *reply != "\"x\"").count();
+    }
+    assert!(number(client, "DBSIZE") < 10_000, "keys are evicted");
+    lost
+}
+
+const LFU_CACHE: [&str; 2] = ["--cache", "c db=0 maxmemory=4mb policy=allkeys-lfu"];
+
+#[test]
+fn a_cluster_keeps_the_keys_that_are_in_use() {
+    let cluster = Cluster::start_with(3, &[LFU_CACHE, ["--cluster-lease-time", "5000"]].concat());
+    let lost = hot_keys_lost(&mut cluster.nodes[0].connect(), "once");
+    assert!(lost <= 2, "{lost}");
+}
+
+#[test]
+fn so_does_a_node_whose_other_keys_share_a_hash_tag() {
+    let node = node(&LFU_CACHE);
+    let lost = hot_keys_lost(&mut node.connect(), "{once}");
+    assert!(lost <= 2, "{lost}");
+}
+
 /// A write was refused if the entries that had been sampled were all locked, although others could be evicted.
 #[test]
 fn locked_keys_do_not_hide_those_that_can_be_evicted() {

@@ -110,12 +110,12 @@ fn a_node_that_cannot_save_hands_over_its_partitions_and_keeps_its_copies() {
     assert!(cluster.status().contains("; 0 with fewer"), "{}", cluster.status());
 }
 
-/// CONFIG SET appendonly yes turned on the log of one node, and nothing said that the others had none.
 #[test]
 fn the_status_warns_if_nodes_differ_in_persistence() {
-    let cluster = Cluster::start_with(2, &CALM);
-    assert!(!cluster.status().contains("differ in persistence"));
-    assert_eq!(says(&mut cluster.nodes[1].connect(), "CONFIG SET appendonly yes"), "+OK");
+    let first = member_with(None, &CALM);
+    let second = member_with(Some(&first), &[&CALM[..], &["--appendonly", "yes"]].concat());
+    let cluster = Cluster { nodes: vec![first, second] };
+    cluster.settle(2);
     let (without, with) = (cluster.nodes[0].resp_addr(), cluster.nodes[1].resp_addr());
     let warning = format!("differ in persistence: a log (appendfsync everysec) at {with}; none at {without}");
     cluster.await_that("it warns", || cluster.status().contains(&warning));

@@ -376,7 +376,7 @@ mod long {
         let mut again = harness::command();
         again.args(["--workers", "2"]);
         Place { addr, cluster_port, dir: victim.dir().to_owned() }
-            .tell(again.args(harness::NO_REBUILD_DELAY));
+            .tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
         let reborn = Server::other(again, Some(addr), None).expect("it starts again");
         for i in 0..500 {
             let reply = client.line(&format!("GET k{i}")).expect("a reply");

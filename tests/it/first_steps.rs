@@ -42,7 +42,7 @@ fn the_files_of_init_make_a_cluster_whose_status_has_a_verdict() {
     let addresses = Vec::from_iter(
         ports.iter().zip(["a", "b", "c"]).map(|(port, zone)| format!("127.0.0.1:{port}={zone}")),
     );
-    let line = format!("init --memory 64mb {}", addresses.join(" "));
+    let line = format!("init --for sessions,pages,queues --memory 64mb {}", addresses.join(" "));
     let (has_succeeded, steps) = run(&dir, &line, &[]);
     assert!(has_succeeded && steps.contains("shoal node3.conf &") && steps.contains("/2"), "{steps}");
     let password = fs::read_to_string(dir.join("password")).expect("a file").trim().to_string();
@@ -118,6 +118,7 @@ fn init_overwrites_nothing_and_makes_new_secrets_each_time() {
         let gateway = shoal::config::Config::load(dir.join(purpose).join("gateway.conf")).expect("valid");
         let node = fs::read_to_string(dir.join(purpose).join("node2.conf")).expect("a file");
         assert_eq!(node.contains("\nappendonly yes\n"), purpose != "pages");
+        assert_eq!(node.contains("\nsave \"\"\n"), purpose == "pages");
         fs::write(dir.join("here.conf"), node.replace("/var/lib/shoal", ".")).expect("written");
         assert!(run(&dir, "here.conf --check-config", &[]).0, "{node}");
         let secret = gateway.text(shoal::config::id::CLUSTER_SECRET).to_string();
@@ -125,6 +126,65 @@ fn init_overwrites_nothing_and_makes_new_secrets_each_time() {
         secret
     });
     assert!(secrets[0] != secrets[1] && secrets[1] != secrets[2]);
+}
+
+#[test]
+fn init_writes_rules_that_drop_keys_or_writes_only_on_request() {
+    for (options, evicts, drops_writes) in
+        [("", false, false), ("--for sessions,pages ", true, false), ("--tombstones ", false, true)]
+    {
+        let dir = TempDir::new().expect("a directory");
+        assert!(run(&dir, &format!("init {options}one,two,three"), &[]).0);
+        let file = fs::read_to_string(dir.join("node1.conf")).expect("a file");
+        let rules = file.split_once("\nmaxmemory 75%\n").expect("a limit").1;
+        fs::write(dir.join("rules.conf"), rules).expect("written");
+        let node = harness::node(&["--include", &dir.join("rules.conf").to_string_lossy()]);
+        let mut client = node.connect();
+        for line in ["SELECT 1", "HSET sess:1 step 1", "DEL sess:1", "HSET sess:1 user ada"] {
+            assert!(!says(&mut client, line).starts_with('-'), "{line}");
+        }
+        assert_eq!(says(&mut client, "EXISTS sess:1") == ":0", drops_writes, "{options}");
+        assert_eq!(
+            says(&mut client, "CONFIG GET cache maxmemory-policy").contains("allkeys"),
+            evicts,
+            "{options}"
+        );
+    }
+}
+
+#[test]
+fn init_gives_no_node_the_port_of_another_server() {
+    let (dir, other) = (TempDir::new().expect("a directory"), harness::node(&[]));
+    let [a, b] = [(); 2].map(|()| free_port().expect("a free port"));
+    let (has_succeeded, said) =
+        run(&dir, &format!("init 127.0.0.1:{a} {} 127.0.0.1:{b}", other.resp_addr()), &[]);
+    assert!(!has_succeeded && said.contains(&format!("{} is in use", other.resp_addr())), "{said}");
+    assert_eq!(fs::read_dir(&*dir).expect("a directory").count(), 0);
+}
+
+#[test]
+fn published_placeholders_protect_nothing_and_are_refused() {
+    let dir = TempDir::new().expect("a directory");
+    fs::write(dir.join("cluster.conf"), include_str!("../../conf/cluster.conf")).expect("written");
+    fs::write(dir.join("gateway.conf"), include_str!("../../conf/gateway.conf")).expect("written");
+    fs::write(dir.join("secret"), "change-me\n").expect("written");
+    for (line, variable, directive) in [
+        ("cluster.conf --requirepass own", "NONE", "cluster-secret"),
+        ("cluster.conf --cluster-secret own", "NONE", "requirepass"),
+        ("gateway.conf", "NONE", "cluster-secret"),
+        ("--cluster-secret-file secret", "NONE", "cluster-secret"),
+        ("--workers 1", "SHOAL_CLUSTER_SECRET", "cluster-secret"),
+    ] {
+        let (has_succeeded, said) = run(&dir, &format!("{line} --check-config"), &[(variable, "change-me")]);
+        assert!(
+            !has_succeeded && said.contains(&format!("{directive}: this is the manual's")),
+            "{line}: {said}"
+        );
+    }
+    let node = harness::node(&["--cluster-secret", "own", "--cluster-secret-previous", "change-me"]);
+    for line in ["CONFIG SET cluster-secret change-me", "CONFIG SET requirepass change-me"] {
+        assert!(says(&mut node.connect(), line).contains("placeholder"), "{line}");
+    }
 }
 
 #[test]

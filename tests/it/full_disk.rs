@@ -101,7 +101,7 @@ impl<'d> Tenant<'d> {
 
     fn command(&self) -> Command {
         let mut command = self.disk.command(harness::BINARY);
-        command.args(["--workers", "2", "--join", &self.seed.to_string()]);
+        command.args(["--workers", "2", "--save", "", "--join", &self.seed.to_string()]);
         self.place.tell(command.args(harness::NO_REBUILD_DELAY));
         command
     }

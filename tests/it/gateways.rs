@@ -5,6 +5,7 @@ mod costs;
 mod failures;
 mod held_up;
 mod messages;
+mod restrictions;
 mod uses;
 mod watching;
 

@@ -1,6 +1,7 @@
 //! REPLICAOF and `shoal compare`, against real servers under write load.
 
 pub mod cluster;
+mod eviction;
 mod faults;
 mod fields;
 mod followers;

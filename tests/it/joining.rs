@@ -50,7 +50,8 @@ fn start_elsewhere(stopped: &Server) -> Server {
     let mut again = harness::command();
     again.args(["--workers", "2"]);
     let cluster_port = cluster_port(stopped);
-    Place { addr, cluster_port, dir: stopped.dir().to_owned() }.tell(again.args(harness::NO_REBUILD_DELAY));
+    Place { addr, cluster_port, dir: stopped.dir().to_owned() }
+        .tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
     let node = Server::other(again, Some(addr), None).expect("it starts again");
     std::fs::write(node.dir().join("cluster-port"), cluster_port.to_string())
         .expect("its directory is there");

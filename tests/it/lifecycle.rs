@@ -54,8 +54,10 @@ fn memory_grows_by_small_pages_unless_told_otherwise() {
 fn a_port_in_use_is_said_so() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("an address").port().to_string();
-    let output =
-        harness::command().args(["--port", &port, "--memcached-port", "0"]).output().expect("shoal runs");
+    let output = harness::command()
+        .args(["--port", &port, "--memcached-port", "0", "--save", ""])
+        .output()
+        .expect("shoal runs");
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(said.contains(&port) && said.contains("--port sets another port"), "{said}");
@@ -64,7 +66,8 @@ fn a_port_in_use_is_said_so() {
 /// It was recommended to choose another port.
 #[test]
 fn an_address_of_another_machine_is_said_so() {
-    let output = harness::command().args(["--bind", "203.0.113.7"]).output().expect("shoal runs");
+    let output =
+        harness::command().args(["--bind", "203.0.113.7", "--save", ""]).output().expect("shoal runs");
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(said.contains("`bind` names an address"), "{said}");
@@ -77,7 +80,7 @@ fn a_node_started_twice_by_mistake_keeps_its_unix_socket() {
     let socket = path.to_str().expect("plain text");
     let node = harness::node(&["--unixsocket", socket]);
     let port = node.resp_addr().port().to_string();
-    let again = ["--port", &port, "--memcached-port", "0", "--unixsocket", socket];
+    let again = ["--port", &port, "--memcached-port", "0", "--unixsocket", socket, "--save", ""];
     assert!(!harness::command().args(again).output().expect("shoal runs").status.success());
     UnixStream::connect(&path).expect("the node still listens");
 }
@@ -325,7 +328,7 @@ fn a_node_in_the_background_leaves_its_id_and_a_log_and_cleans_up() {
 fn a_node_that_cannot_start_in_the_background_says_so() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("an address").port().to_string();
-    let args = ["--port", &port, "--memcached-port", "0", "--daemonize", "yes"];
+    let args = ["--port", &port, "--memcached-port", "0", "--daemonize", "yes", "--save", ""];
     let output = harness::command().args(args).output().expect("shoal runs");
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stderr).contains(&port));

@@ -22,11 +22,12 @@ use std::time::Duration;
 /// How long work on hundreds of megabytes may take.
 const LONG: Duration = Duration::from_secs(90);
 
-/// Starts a node to which the system refuses more than `megabytes` of memory.
+/// Starts a node without persistence, unless `args` ask for it, to which the system refuses more than `megabytes` of memory.
 pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
     let [port, memcached, bus] = [(); 3].map(|()| free_port().unwrap());
     let mut command = std::process::Command::new(campaign_binary());
-    command.args(["--bind", "127.0.0.1", "--workers", "2", "--port", &port.to_string()]).args(args);
+    command.args(["--bind", "127.0.0.1", "--workers", "2", "--port", &port.to_string()]);
+    command.args(["--save", ""]).args(args);
     command.args(["--memcached-port", &memcached.to_string(), "--cluster-port", &bus.to_string()]);
     let limit = libc::rlimit { rlim_cur: megabytes << 20, rlim_max: megabytes << 20 };
     // SAFETY: each closure makes one system call, which reads at most `limit`.

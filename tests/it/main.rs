@@ -3,6 +3,7 @@
 mod admin_port;
 mod admission;
 mod append_log;
+mod arrived;
 mod asking;
 mod batches;
 mod caches;

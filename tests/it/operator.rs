@@ -51,7 +51,7 @@ impl Processes {
     /// The machine with this number, which may be the next new one.
     fn machine(&mut self, node: usize) -> &mut Machine {
         if node == self.machines.len() {
-            let mut host = Host::new(&[]).expect("there is a compiler");
+            let mut host = Host::saving(&[]).expect("there is a compiler");
             (host.binary, host.machine) = (self.binary.clone(), harness::machine::Machine::new());
             self.machines.push(Machine {
                 host,

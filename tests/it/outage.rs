@@ -166,7 +166,8 @@ fn node_without_its_directory_replaces_its_former_member() {
     std::fs::create_dir_all(&dir).expect("a directory");
     let mut again = harness::command();
     again.args(["--workers", "2", "--join", &addr.to_string()]);
-    Place { addr: place, cluster_port: cluster_port(&gone), dir }.tell(again.args(harness::NO_REBUILD_DELAY));
+    Place { addr: place, cluster_port: cluster_port(&gone), dir }
+        .tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
     let again = Server::other(again, Some(place), None).expect("it starts again");
     eventually(addr, "CLUSTER STATUS", |status| !status.contains("DOWN") && !status.contains("not reached"));
     assert!(ask(addr, &format!("CLUSTER FORGET {place}")).starts_with("-ERR that node is up"));
@@ -236,7 +237,7 @@ mod long {
             Place { addr: back.resp_addr(), cluster_port: cluster_port(back), dir: back.dir().to_owned() };
         let mut again = harness::command();
         again.args(["--workers", "2"]);
-        place.tell(again.args(harness::NO_REBUILD_DELAY));
+        place.tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
         let back = Server::other(again, Some(place.addr), None).expect("it starts again");
         let lost = gone[1].resp_addr();
         let status = eventually(addr, "CLUSTER STATUS", |status| {

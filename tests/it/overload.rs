@@ -67,7 +67,7 @@ fn a_slow_command_costs_no_copies() {
 }
 
 #[test]
-fn waiting_input_is_dropped_only_if_its_client_has_timed_out() {
+fn waiting_input_is_dropped_only_if_it_reads_and_its_client_has_timed_out() {
     repeat_if_stalled(hang_up_behind_a_full_window);
 }
 
@@ -85,29 +85,34 @@ fn hang_up_behind_a_full_window() {
     eventually("the window is full", || figure(node, "shoal_overload_waits") > 0);
     drop(send("SET hasty 1\r\n".repeat(100)));
     let silent = send(format!("CLIENT REPLY OFF\r\n{}", "INCR silent\r\n".repeat(100)));
-    let mut impatient = node.connect();
-    impatient.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
-    if let Some(reply) = impatient.recv_within(Duration::from_secs(1)).expect("it stays open") {
+    let mut impatient =
+        ["GET late\r\n".repeat(100), "GET late\r\nINCR late\r\n".repeat(100)].map(|requests| {
+            let mut client = node.connect();
+            client.send_raw(requests.as_bytes()).expect("sent");
+            client
+        });
+    if let Some(reply) = impatient[0].recv_within(Duration::from_secs(1)).expect("it stays open") {
         disturbed(format!("the window has opened early: {reply}"));
     }
     drop((impatient, silent));
-    // The node meets this client only after it has hung up. Such clients piled up, and all their requests ran.
+    // The node meets these clients only after they have hung up.
     signal(node, "STOP");
-    let mut unseen = Client::connect(node.resp_addr()).expect("its machine accepts it");
-    unseen.send_raw("INCR late\r\n".repeat(100).as_bytes()).expect("sent");
-    assert_eq!(unseen.recv_within(Duration::from_millis(100)).expect("it stays open"), None);
-    drop(unseen);
+    for request in ["GET late\r\n", "INCR late\r\n"] {
+        let mut unseen = Client::connect(node.resp_addr()).expect("its machine accepts it");
+        unseen.send_raw(request.repeat(100).as_bytes()).expect("sent");
+        assert_eq!(unseen.recv_within(Duration::from_millis(100)).expect("it stays open"), None);
+    }
     signal(node, "CONT");
     // A later connection is read later.
     assert_eq!(pipeline(&mut node.connect(), ["PING"]), ["+PONG"]);
     signal(&cluster.nodes[2], "CONT");
     let mut client = node.connect();
-    let counts = ["INCRBY hasty 0", "INCRBY silent 0", &format!("INCRBY {stuck} 0")];
+    let counts = ["INCRBY hasty 0", "INCRBY silent 0", "INCRBY late 0", &format!("INCRBY {stuck} 0")];
     eventually_within(Duration::from_secs(60), "the others have run", || {
-        pipeline(&mut client, counts) == [":1", ":100", ":36000"]
+        pipeline(&mut client, counts) == [":1", ":100", ":200", ":36000"]
     });
-    if pipeline(&mut client, ["EXISTS late"]) != [":0"] || figure(node, "shoal_abandoned_connections") != 2 {
-        disturbed("the client was not seen to time out");
+    if figure(node, "shoal_abandoned_connections") != 2 {
+        disturbed("the readers were not seen to time out");
     }
 }
 
@@ -191,8 +196,8 @@ mod long {
             signal(&returning[0], "STOP");
             cluster.await_that("both have cut it off", || cut_offs(staying) >= 2);
             let answered = overload(staying, || {
-                let is_overloaded = || figure(&staying[0], "shoal_abandoned_connections") > 300;
-                cluster.await_that("clients time out", is_overloaded);
+                let is_overloaded = || figure(&staying[0], "shoal_overload_waits") > 600;
+                cluster.await_that("clients wait", is_overloaded);
                 let _throttle = throttle(returning);
                 cluster.settle(3);
             });

@@ -186,6 +186,37 @@ fn what_cannot_be_done_is_refused_by_name_and_rights_come_first() {
 }
 
 #[test]
+fn a_proxy_keeps_only_the_databases_that_are_declared() {
+    let Some(all) = servers("memcached", 1, &[]) else { return };
+    let port = shoal_testkit::server::free_port().unwrap();
+    let items = format!("items db=3 memcached-port={port}");
+    let node = proxy(&upstream("memcached", &all), &["--cache", "own db=5 upstream=none", "--cache", &items]);
+    let mut client = node.connect();
+    assert_has(&says(&mut client, "SELECT 1"), "declare a cache with db=1 upstream=none");
+    assert_eq!(pipeline(&mut client, "SELECT 5;SET k v")[1].to_string(), "+OK");
+    for line in [
+        "MOVE k 1",
+        "COPY k k DB 1",
+        "SWAPDB 5 1",
+        "EVAL \"redis.call('SELECT',1)\" 0",
+        "EVAL \"redis.call('MOVE','k',1)\" 0",
+    ] {
+        assert_has(&says(&mut client, line), "database 1 has no upstream servers");
+    }
+    assert_has(&says(&mut client, "EVAL \"redis.call('MOVE','k',0)\" 0"), "not available in proxy mode");
+    assert_has(&pipeline(&mut client, "MULTI;SELECT 1;SET k v;EXEC")[3].to_string(), "EXECABORT");
+    let mut items = shoal_testkit::memcache::Client::connect(([127, 0, 0, 1], port).into()).unwrap();
+    assert_has(&items.line("set k 0 0 1\r\nv").unwrap(), "SERVER_ERROR database 3 has no upstream servers");
+
+    // A connection may be in the database already.
+    assert_eq!(says(&mut node.connect(), "CACHE SET own upstream=default"), "+OK");
+    for line in ["SET k v", "GET k", "KEYS *", "EVAL \"redis.call('SET','k','v')\" 0"] {
+        assert_has(&says(&mut client, line), "database 5 has no upstream servers");
+    }
+    assert_eq!(says(&mut client, "SELECT 0"), "+OK");
+}
+
+#[test]
 fn a_blocked_client_holds_up_nobody_and_takes_nothing_once_it_has_gone() {
     let Some(all) = servers("redis-server", 1, &[]) else { return };
     let node = proxy(&upstream("redis", &all), &["--workers", "1"]);
@@ -242,6 +273,9 @@ fn a_cluster_shares_the_settings_and_shows_no_password() {
     assert_eq!(says(&mut clients[1], "CONFIG SET upstream-auth Wrong2"), "+OK");
     assert_has(&says(&mut clients[2], "GET n"), "WRONGPASS");
     assert_eq!(says(&mut clients[1], "CONFIG SET upstream ''"), "+OK");
+    // It is still a proxy for `pages`.
+    assert_has(&says(&mut clients[2], "EXISTS n"), "database 0 has no upstream servers");
+    assert_eq!(says(&mut clients[1], "CACHE SET plain db=0 upstream=none"), "+OK");
     assert_eq!(says(&mut clients[2], "EXISTS n"), ":0");
     let mut direct = all[0].connect();
     says(&mut direct, "AUTH Hunter2");

@@ -1,5 +1,9 @@
 //! A cluster that restarts from its disks.
 
+mod absent;
+mod by_default;
+mod earlier_disks;
+mod founder;
 mod loading;
 mod lost_metadata;
 mod saved;
@@ -23,7 +27,12 @@ struct Three(Vec<Host>);
 impl Three {
     /// Starts a cluster with [`KEYS`] keys, which the first node has before the others join.
     fn start(args: &[&str]) -> Option<Three> {
-        let mut three = Three(vec![Host::new(args)?, Host::new(args)?, Host::new(args)?]);
+        Three::of(|| Host::new(args))
+    }
+
+    /// [`Three::start`] on these hosts.
+    fn of(host: impl Fn() -> Option<Host>) -> Option<Three> {
+        let mut three = Three(vec![host()?, host()?, host()?]);
         let sets = (0..KEYS).map(|nth| format!("SET key{nth} {nth}"));
         pipeline(&mut three.0[0].start(), sets);
         let seed = three.0[0].place.addr.to_string();
@@ -33,6 +42,11 @@ impl Three {
         }
         three.await_status(0, &["left to do: nothing", "(2 possible now); 0 with fewer"], 3);
         Some(three)
+    }
+
+    /// [`Three::start`] with long leases, so that a busy machine has no node marked down that the test has not stopped.
+    fn start_steady(args: &[&str]) -> Option<Three> {
+        Three::start(&[args, &["--cluster-lease-time", "5000", "--cluster-report-stalls", "no"]].concat())
     }
 
     fn connect(&self, at: usize) -> Client {

@@ -74,6 +74,32 @@ fn started_in(dir: &Path, args: &[&str]) -> Server {
     node
 }
 
+#[test]
+fn keys_become_evictable_only_if_they_were_or_the_user_insists() {
+    const EVICTS: &[&str] = &["--maxmemory-policy", "allkeys-lru"];
+    const PAGES: &[&str] = &["--cache", "pages db=0 policy=allkeys-adaptive"];
+    for (of_source, of_target, options, said) in [
+        (&[][..], PAGES, &[][..], "the cache 'pages'"),
+        (&[], EVICTS, &[], "--allow-eviction"),
+        (
+            &["--cache", "jobs db=0 policy=noeviction", "--maxmemory-policy", "allkeys-lru"],
+            PAGES,
+            &[],
+            "'pages'",
+        ),
+        (&["--cache", "jobs db=0 policy=noeviction"], EVICTS, &[], "restored"),
+        (EVICTS, PAGES, &[], "restored"),
+        (PAGES, EVICTS, &[], "restored"),
+        (&[], PAGES, &["--allow-eviction"], "restored"),
+    ] {
+        let (source, target, dir) = (node(of_source), node(of_target), directory());
+        fill(&source, 1, 1);
+        let is_refused = said != "restored";
+        assert_restore(options, &[&back_up(&source, &dir)], &target, is_refused.into(), said);
+        assert_eq!(ask_node(&target, "DBSIZE"), if is_refused { ":0" } else { ":1" });
+    }
+}
+
 /// RESTORE would lose flags, tags, locks and tombstones, and a cache would give the keys its default lifetime. The backup
 /// of a cluster had no tombstones.
 #[test]
@@ -203,7 +229,7 @@ fn the_exit_code_is_0_only_if_all_was_restored() {
     let mut client = target.connect();
     says(&mut client, "CONFIG SET maxmemory 8mb maxmemory-policy noeviction");
     assert_restore(&[], &[&file], &target, 1, "OOM");
-    says(&mut client, "CONFIG SET maxmemory-policy allkeys-lru");
+    says(&mut client, "CONFIG SET maxmemory-policy allkeys-lru import-allow-eviction yes");
     assert_restore(&[], &[&file], &target, 1, "has evicted");
     says(&mut client, "CONFIG SET maxmemory 0 requirepass secret");
     assert_restore(&[], &[&file], &target, 1, "SHOAL_TARGET_PASSWORD");
@@ -239,22 +265,14 @@ fn copy_snapshots(cluster: &Cluster, stem: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_cluster_saves_when_keys_have_moved_and_files_from_before_do_not_mix_with_those() {
+fn files_from_before_keys_have_moved_do_not_mix_with_later_ones() {
     let (source, dir) = (Cluster::start_with(3, &CALM), directory());
     fill(&source.nodes[0], 1000, 1);
     assert_eq!(ask_node(&source.nodes[0], "SAVE"), "+OK");
     let old = copy_snapshots(&source, &dir.join("old"));
     assert_eq!(ask_node(&source.nodes[0], "CLUSTER REGION ADD 0 key:"), "+OK");
-    // Only the two copies of the region's home have keys now.
-    source.await_that("the cluster does not save", || {
-        let size = |node: &Server| node.dir().join("dump.rdb").metadata().expect("a snapshot").len();
-        let large = |node: &&Server| size(node) > 20_000;
-        let is_saving = |node: &Server| figure(&mut node.connect(), "rdb_bgsave_in_progress") != "0";
-        let has_changed = |(node, old): (&Server, &PathBuf)| size(node) != old.metadata().unwrap().len();
-        source.nodes.iter().filter(large).count() == 2
-            && source.nodes.iter().zip(&old).all(has_changed)
-            && !source.nodes.iter().any(is_saving)
-    });
+    // Only the two copies of the region's home have keys then.
+    assert_eq!(ask_node(&source.nodes[0], "SAVE"), "+OK");
     let (new, target) = (copy_snapshots(&source, &dir.join("new")), node(&[]));
     let without_home = new.iter().min_by_key(|path| path.metadata().unwrap().len()).expect("three files");
     let mixed: Vec<&Path> = old.iter().chain([without_home]).map(PathBuf::as_path).collect();

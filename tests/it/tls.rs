@@ -3,6 +3,7 @@
 //!
 //! The clients of the other tests do not support TLS; they connect through a [`tunnel`].
 
+mod links;
 mod settings;
 
 use std::fs;
@@ -90,7 +91,7 @@ impl Authority {
 type Encrypted = StreamOwned<ClientConnection, TcpStream>;
 
 /// Connects and checks that a PING is answered.
-fn connect(addr: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<Encrypted> {
+pub fn connect(addr: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<Encrypted> {
     let name = ServerName::try_from("localhost").expect("a name");
     let session = ClientConnection::new(Arc::clone(config), name).expect("a session");
     let stream = TcpStream::connect(addr)?;

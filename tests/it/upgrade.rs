@@ -106,6 +106,9 @@ fn both_releases_share_warm_mode() {
     cluster.settle(3);
     let says = |server: &Server, line: &str| server.connect().line(line).expect("a reply").to_string();
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
+    // The cluster keeps the default of its founder, so that all nodes treat writes alike.
+    let [theirs, ours] = [old, new].map(|node| says(node, "CONFIG GET upstream-writes"));
+    assert_eq!(ours, theirs);
     let list = format!("CONFIG SET upstream-timeout 8000 upstream \"redis {}\"", upstream.resp_addr());
     for line in ["CONFIG SET upstream-writes COPY", "CONFIG SET upstream-writes remove", &list] {
         assert_eq!(says(new, line), "+OK", "{line}");

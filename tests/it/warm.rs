@@ -2,9 +2,11 @@
 
 mod copies;
 mod crashes;
+mod defaults;
 mod faults;
 mod flushes;
 mod harmless;
+mod listings;
 mod losses;
 mod model;
 mod moving;
@@ -22,8 +24,9 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use shoal_testkit::resp::{Client, encode};
 use std::net::SocketAddr;
 
-/// Directives with which no stall of the machine decides a test.
-pub const PATIENT: [&str; 4] = ["--upstream-timeout", "8000", "--cluster-lease-time", "3000"];
+/// Directives with which no stall of the machine decides a test. Writes remove their keys until it runs [`COPY`].
+pub const PATIENT: [&str; 6] =
+    ["--upstream-timeout", "8000", "--cluster-lease-time", "3000", "--upstream-writes", "remove"];
 
 const COPY: &str = "CONFIG SET upstream-writes copy";
 /// Has all keys copied over those of the servers.
@@ -103,13 +106,16 @@ fn assert_refused(node: &Server, requests: &str, why: &str) {
     assert!(reply.starts_with('-') && reply.contains(why), "{requests}: {reply}");
 }
 
+/// The number of keys that are in Shoal itself, up to a million.
+fn arrived(node: &Server) -> usize {
+    let reply = node.connect().line("SCAN 0 COUNT 1000000 KEEPSTALE LOCAL").expect("a reply");
+    reply.items().get(1).map_or(usize::MAX, |keys| keys.items().len())
+}
+
 /// Has the `nodes` evict all that they may, which leaves no more than `kept` keys.
-fn evict(nodes: &[Server], kept: i64) {
+fn evict(nodes: &[Server], kept: usize) {
     nodes.iter().for_each(|node| run(node, &["CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"]));
-    let mut client = nodes[0].connect();
-    eventually("the keys are evicted", || {
-        client.line("DBSIZE").expect("a reply").int().is_some_and(|left| left <= kept)
-    });
+    eventually("the keys are evicted", || arrived(&nodes[0]) <= kept);
     nodes.iter().for_each(|node| run(node, &["CONFIG SET maxmemory 0"]));
 }
 

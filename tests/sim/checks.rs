@@ -217,6 +217,17 @@ pub fn is_unsettled(w: &World) -> Option<String> {
     (!changes.is_empty()).then(|| format!("to be changed: {changes:?}"))
 }
 
+/// Whether all in-sync copies have the last entry of their primary.
+pub fn have_all_entries(w: &World) -> bool {
+    w.group.last().numbered().all(|(number, a)| {
+        let last = |id: &NodeId| {
+            let partition = w.nodes[consensus::place(*id)].state.keyspace.enter(number);
+            partition.replication.as_ref().map(|own| own.sequence)
+        };
+        a.in_sync.iter().all(|id| last(id) == last(&a.in_sync[0]))
+    })
+}
+
 /// Checks that in-sync copies are equal.
 pub fn copies_are_alike(w: &World) {
     for (number, a) in w.group.last().numbered() {

@@ -9,7 +9,6 @@ use crate::{faults, network, node};
 use shoal::cluster::metadata::{Change, Member, NodeId};
 use shoal::cluster::returning::{self, Has, Holdings};
 use shoal::persistence::log::replay;
-use shoal::persistence::simulated;
 use shoal::replication::reconciler::Inventory;
 
 /// Syncs the disk of a node; returns whether there was anything to sync.
@@ -75,13 +74,6 @@ impl std::fmt::Debug for Return {
 pub fn ask_inventories(w: &mut World, at: usize) {
     for id in w.nodes[at].copies.inventories_to_ask() {
         let (told, delay) = (inventory(w, at, id), w.rng.u64(..30 * MS));
-        let (wanted, asked) = (w.nodes[at].copies.wanted_of(id), consensus::place(id));
-        if told.is_some() && !wanted.is_empty() {
-            w.on_node(asked, delay, move |w| {
-                let node = &mut w.nodes[asked];
-                simulated::load_spares(&node.state, &mut node.copies, wanted).expect("its files are sound");
-            });
-        }
         w.on_node(at, delay, move |w| {
             let (has_ended, now_ns) = (network::refuses(w, at, consensus::place(id)), node::clock(w, at));
             w.nodes[at].copies.told_inventory(id, told, has_ended, now_ns);

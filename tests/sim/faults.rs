@@ -229,3 +229,17 @@ pub fn settle(w: &mut World) {
         propose(w, &Change::Drain { node, drain: false });
     }
 }
+
+/// Does what CLUSTER FORGET node FORCE does.
+pub fn forget_a_dead_member(w: &mut World) {
+    let map = Arc::clone(w.group.last());
+    let is_dead = |node: &&u64| !map.is_up(**node) && !w.nodes[consensus::place(**node)].alive;
+    let Some((&dead, heir)) = map.members.keys().find(is_dead).zip(map.serving_nodes().next()) else {
+        return;
+    };
+    w.note(|| format!("the operator gives up node {dead}"));
+    let own = map.numbered().filter(|(_, assignment)| assignment.in_sync == [dead]);
+    let restarts =
+        own.map(|(partition, assignment)| Change::Restart { partition, epoch: assignment.epoch, node: heir });
+    propose(w, &Change::Several(restarts.chain([Change::Leave(dead)]).collect()));
+}

@@ -20,7 +20,6 @@ struct Progress {
 /// Shuts a node down.
 pub fn leave(w: &mut World, at: usize) {
     w.note(|| format!("n{at} leaves"));
-    simulated::plan_exit(&w.nodes[at].state);
     hand_over(w, at, Progress { least: usize::MAX, since: w.now, is_agreed: false });
 }
 
@@ -67,11 +66,6 @@ fn say_goodbye(w: &mut World, at: usize) {
     if node.copies.leads_any(&node.state.cluster.map()) {
         node.state.cluster.end_lease();
     }
-    let goodbye = node.copies.goodbye(&node.state);
-    node::propose(w, at, goodbye, move |w, _| {
-        w.on_node(at, MS, move |w| {
-            simulated::exit(&w.nodes[at].state).expect("the last snapshot is saved");
-            node::stop(w, at);
-        });
-    });
+    let goodbye = Change::Down(node.id);
+    node::propose(w, at, goodbye, move |w, _| w.on_node(at, MS, move |w| node::stop(w, at)));
 }

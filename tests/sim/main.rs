@@ -67,7 +67,7 @@ use world::{Setting, Trace, World};
 
 /// Maximum time in ms for a cluster to settle after the last fault.
 const SETTLES_MS: u64 = 120_000;
-/// How much longer it may take while a member is dead, as its copies and hints are given up only after ten minutes.
+/// How much longer it may take while a member is dead, as its copies and hints are given up only by the operator, who comes after ten minutes.
 const GIVES_UP_MS: u64 = 600_000;
 
 /// The results of a run.
@@ -189,6 +189,13 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     );
     // A node may have started again meanwhile, and entries may be on their way.
     settle(&mut w, SETTLES_MS);
+    // A key may have expired just now. A copy that never gets that entry still differs.
+    for _ in 0..1000 {
+        if checks::have_all_entries(&w) {
+            break;
+        }
+        w.run_ms(1);
+    }
     checks::copies_are_alike(&w);
     checks::histories(&w);
     transfers::check(&w);
@@ -229,6 +236,9 @@ fn settle(w: &mut World, within_ms: u64) -> u64 {
         }
         if waited % 5000 == 0 {
             faults::settle(w);
+            if excused == GIVES_UP_MS {
+                faults::forget_a_dead_member(w);
+            }
         }
         w.run_ms(100);
         waited += 100;

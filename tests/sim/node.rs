@@ -91,7 +91,7 @@ fn member(node: &Node) -> Member {
 fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
     let (operated, memory, workload) = (setting.persistence.zip(dir), setting.memory, setting.workload);
     let databases = if workload == Some(Workload::Pipelines) { "2" } else { "1" };
-    let mut directives = vec![("appendfsync", "always"), ("databases", databases)];
+    let mut directives = vec![("save", ""), ("appendfsync", "always"), ("databases", databases)];
     if workload == Some(Workload::Messages) {
         directives.push(("notify-keyspace-events", "E$"));
     }
@@ -308,9 +308,6 @@ fn tell(w: &mut World, at: usize) {
 
 fn begin(w: &mut World, at: usize) {
     consensus::begin(w, at);
-    if w.setting.persistence.is_some() {
-        crate::snapshots::begin(w, at);
-    }
     if w.setting.memory.is_some() {
         crate::full::evict_regularly(w, at);
     }
@@ -543,6 +540,8 @@ fn look_after_members(w: &mut World, at: usize) {
     let ended = ended.copied().collect();
     w.nodes[at].leader.note_processes(VecSet::new(), ended);
     w.nodes[at].leader.delay_rebuilds(w.setting.rebuild_delay_ms * MS, VecSet::new());
+    let timeout_s = w.nodes[at].state.absence_timeout_s();
+    w.nodes[at].leader.wait_for_absent(timeout_s);
     let mut changes = w.nodes[at].leader.wants(&map, now_ns);
     let is_wiped = |node: &&NodeId| {
         let at = consensus::place(**node);

@@ -122,7 +122,7 @@ impl Setting {
 
     /// Whether the nodes have an append-only log.
     pub fn has_log(&self) -> bool {
-        self.has_disks && self.persistence.is_none_or(Persistence::has_log)
+        self.has_disks && self.persistence.is_none_or(|persistence| persistence.has_log(true))
     }
 
     /// A run in which most clients use distributed transactions.

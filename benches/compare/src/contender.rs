@@ -120,6 +120,7 @@ impl Contender {
                 let other = free_port()?;
                 command.arg(&options.shoal).args(["--bind", "127.0.0.1", "--port", &text]);
                 command.args(["--memcached-port", &other.to_string(), "--workers", &workers.to_string()]);
+                command.args(["--save", ""]);
                 command.stdout(std::process::Stdio::null());
                 memcached = here(other);
             }

@@ -155,7 +155,9 @@ impl Cluster {
     pub fn add(&mut self, cores: &str, directives: &[&str], options: &Options) -> Result<(), Failure> {
         let dir = TempDir::new()?;
         let mut place = Place::new(dir.to_path_buf())?;
-        let mut directives: Vec<String> = directives.iter().map(ToString::to_string).collect();
+        // The peers write nothing to disk either.
+        let mut directives: Vec<String> =
+            ["--save", ""].iter().chain(directives).map(ToString::to_string).collect();
         directives.extend(["--workers".into(), options.workers.to_string()]);
         directives.extend(["--copies".into(), self.copies.to_string()]);
         if let Some(seed) = self.nodes.first() {

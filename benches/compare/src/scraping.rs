@@ -35,7 +35,7 @@ pub fn rows(options: &Options) -> Result<Vec<Row>, Failure> {
     }
     let (cluster, port) = (Cluster::start(3, 2, &contender::all_cores(), options)?, free_port()?);
     let node = &cluster.nodes[0];
-    node.ask(&format!("CONFIG SET admin-port {port}"))?;
+    node.ask(&format!("CONFIG SET admin-port {port} admin-without-password all"))?;
     let writes = Workload { op: Op::Set, pipeline: 16, ..RESP };
     Load::connect(node.addr(), CONNECTIONS)?.run(&writes, writes.keys, Keys::Drawn(0))?;
     let before_ns = node.cpu_ns()?;

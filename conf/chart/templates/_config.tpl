@@ -82,7 +82,7 @@ tls-auth-clients: {{ .Values.tls.authClients }}
   "cluster-secret" (.Values.clusterSecret | default nil)
   "cluster-secret-previous" (.Values.previousClusterSecret | default nil)
   "appendonly" .Values.persistence.appendonly
-  "save" (.Values.persistence.save | default nil)
+  "save" (.Values.persistence.save | default (ternary nil "" .Values.persistence.appendonly))
 -}}
 {{- $arguments := include "shoal.arguments" . | fromYaml -}}
 {{- range concat (keys $own $arguments) (list "dir" "tls-port" "cache" "cache-port-offset" "user" "requirepass") -}}

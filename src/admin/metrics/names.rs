@@ -73,7 +73,7 @@ pub(super) const OVERLOAD_WAITS: Metric =
     ("shoal_overload_waits_total", "How often input has waited because too many requests were unanswered.");
 pub(super) const ABANDONED: Metric = (
     "shoal_abandoned_connections_total",
-    "Clients that hung up after a long wait, and whose requests were dropped.",
+    "Clients that hung up after a long wait, and whose reads were dropped.",
 );
 pub(super) const COMPARISONS: Metric =
     ("shoal_comparisons_total", "Comparisons by checksums that it has begun.");

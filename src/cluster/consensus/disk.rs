@@ -290,6 +290,24 @@ pub(super) fn metadata(directory: &Path) -> Result<Metadata, StoreError> {
     guarded(|| metadata_in(&open_file(&path)?)).map_err(|error| StoreError::at(&path, &error))
 }
 
+/// Removes the log and the snapshot from the file in `directory`, which must not be open. The member keeps its name and its vote.
+pub(crate) fn forget_log(directory: &Path) -> Result<(), StoreError> {
+    let path = file_in(directory);
+    let forget = || {
+        let database = open_file(&path)?;
+        let transaction = database.begin_write().map_err(io::Error::other)?;
+        transaction
+            .open_table(LOG)
+            .map_err(io::Error::other)?
+            .retain(|_, _| false)
+            .map_err(io::Error::other)?;
+        let stays = |name: &str, _: &[u8]| matches!(name, "owner" | "vote");
+        transaction.open_table(KEPT).map_err(io::Error::other)?.retain(stays).map_err(io::Error::other)?;
+        transaction.commit().map_err(io::Error::other)
+    };
+    guarded(forget).map_err(|error| StoreError::at(&path, &error))
+}
+
 fn metadata_in(database: &Database) -> io::Result<Metadata> {
     let transaction = database.begin_read().map_err(io::Error::other)?;
     let kept = transaction.open_table(KEPT).map_err(io::Error::other)?;

@@ -24,12 +24,13 @@
 use super::network::Transport;
 use super::timeouts::Timeouts;
 use super::wire::{PRE_VOTE, PROOF, PreVote, Types, decode, encode};
-use super::{Role, Status, log::Log};
+use super::{Role, Status, fork, log::Log};
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecSet;
 use crate::process::until_due;
 use openraft::error::Fatal;
-use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
+use openraft::raft::VoteRequest;
+use openraft::{BasicNode, Raft, RaftMetrics, ServerState, Vote};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,6 +141,11 @@ impl Pulse {
     /// When a leader was last heard from.
     fn heard(&self) -> Instant {
         self.last.lock().heard
+    }
+
+    /// Whether this process has yet to hear from a leader.
+    fn is_first_election(&self) -> bool {
+        self.last.lock().leader.is_none()
     }
 
     /// Whether the leader's process has closed its links.
@@ -403,7 +409,14 @@ impl<T: Transport> Watchman<T> {
         let raft = &self.electorate.raft;
         // An error means that the library has stopped, which [`Watchman::run`] notices.
         let _: Result<(), Fatal<NodeId>> = raft.trigger().elect().await;
-        if rank(self.electorate.me, now) > 0 {
+        // See `fork.rs`. The library takes a later term only from a request, and only once this member has been a candidate.
+        let is_first = self.pulse.is_first_election();
+        if is_first {
+            // No node has the identifier 0.
+            let leap = VoteRequest::new(Vote::new(fork::term_by_clock(), 0), self.electorate.log.last());
+            let _ = raft.vote(leap).await;
+        }
+        if is_first || rank(self.electorate.me, now) > 0 {
             // Members that rank before this one may be candidates in that term: this one is elected in the next.
             let _: Result<(), Fatal<NodeId>> = raft.trigger().elect().await;
         }

@@ -83,6 +83,12 @@ impl Log {
         self.state.lock().vote
     }
 
+    /// The last committed entry, which the leader of `vote` must have. `None` if a later one may have committed it.
+    pub(super) fn committed_before(&self, vote: &Vote<NodeId>) -> Option<LogId<NodeId>> {
+        let (state, snapshot) = (self.state.lock(), self.snapshot.borrow());
+        state.committed.max(last_of(&snapshot)).filter(|_| state.vote <= Some(*vote))
+    }
+
     /// Whether the current write has taken so long that another member should lead.
     pub(super) fn is_stuck(&self) -> bool {
         self.disk.is_stuck()

@@ -175,6 +175,20 @@ fn the_last_copy_is_not_given_up_while_its_node_runs() {
     assert!(begins_anew(&[2], &[], 100 + cut_off_ms, 2100 + cut_off_ms));
 }
 
+#[test]
+fn keys_that_may_not_be_evicted_wait_for_the_operator() {
+    let (mut map, mut leader) = (cluster(2), Leader::default());
+    map.apply(Change::Down(1));
+    leader.lead(1);
+    leader.wait_for_absent(returning::NO_TIMEOUT_S);
+    for ms in (1000..3 * CUT_OFF_TIMEOUT_NS / MS).step_by(100) {
+        leader.proved(1, ms * MS, &map, ms * MS);
+        assert!(leader.grant(&map, asker(&map, 2), ms * MS).is_ok());
+        leader.wants(&map, ms * MS).into_iter().for_each(|change| _ = map.apply(change));
+    }
+    assert!(map.partitions.iter().all(|assignment| assignment.in_sync == [1]));
+}
+
 /// A leader that had been paused for longer than a lease lasts, and had not been replaced, had heard from no
 /// member and marked all of them down. A leader without a quorum proposed to mark all members down, itself
 /// included, and they were once it had a quorum.

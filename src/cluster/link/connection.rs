@@ -2,6 +2,7 @@
 
 use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict};
 use super::{Identity, LinkError, Peer, Tls, Wire, wire};
+use crate::cluster::gateways::is_gateway;
 use crate::ordered::VecSet;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -41,6 +42,8 @@ pub(crate) struct Admission {
     pub(crate) optional_tls: Option<Tls>,
     /// The members that need no TLS, even if the identity wants it.
     pub(crate) plain_members: VecSet<u64>,
+    /// Whether gateways need none either.
+    pub(crate) takes_plain_gateways: bool,
 }
 
 impl Connection {
@@ -71,8 +74,12 @@ impl Connection {
     /// Performs the handshake as the listening side, within `limit`. Until the peer is authenticated, no memory is
     /// used except what TLS needs.
     pub async fn accept(stream: TcpStream, me: &Identity, limit: Duration) -> Result<Connection, LinkError> {
-        let admission =
-            Admission { identities: vec![me.clone()], optional_tls: None, plain_members: VecSet::new() };
+        let admission = Admission {
+            identities: vec![me.clone()],
+            optional_tls: None,
+            plain_members: VecSet::new(),
+            takes_plain_gateways: false,
+        };
         Connection::admit(stream, admission, limit).await
     }
 
@@ -82,7 +89,7 @@ impl Connection {
         admission: Admission,
         limit: Duration,
     ) -> Result<Connection, LinkError> {
-        let Admission { mut identities, optional_tls, plain_members } = admission;
+        let Admission { mut identities, optional_tls, plain_members, takes_plain_gateways } = admission;
         within(limit, async {
             stream.set_nodelay(true)?;
             let is_near = stream.peer_addr()?.ip().to_canonical().is_loopback();
@@ -102,8 +109,9 @@ impl Connection {
             let tls = (first == [wire::TLS_HANDSHAKE]).then_some(own_tls).transpose()?;
             let mut stream = Wire::accept(stream, tls).await.map_err(LinkError::Tls)?;
             let (since, hello) = (Instant::now(), read_hello(&mut stream).await?);
-            let is_excused =
-                handshake::member(&hello, me.cluster).is_some_and(|node| plain_members.contains(&node));
+            let (cluster, node) = handshake::sender(&hello);
+            let is_excused = cluster == me.cluster && plain_members.contains(&node)
+                || takes_plain_gateways && is_gateway(node);
             if tls.is_none() && me.tls.is_some() && !is_excused {
                 turn_away(stream, Requirement::Tls).await;
                 return Err(LinkError::Encryption { ours: true });

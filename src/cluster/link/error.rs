@@ -96,14 +96,14 @@ impl std::fmt::Display for LinkError {
             LinkError::Tls(error)
                 if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) =>
             {
-                f.write_str("the peer ended the TLS handshake: tls-cluster may be no there, and is yes here")
+                f.write_str("the peer ended the TLS handshake: it may have no certificate, and this node needs TLS (tls-cluster)")
             }
             LinkError::Tls(error) => write!(f, "no TLS with the peer: {error}"),
             LinkError::Encryption { ours: true } => {
-                f.write_str("tls-cluster is yes here, and no at the peer")
+                f.write_str("tls-cluster is yes here, and no at the peer; auto means yes at a node that serves only TLS")
             }
             LinkError::Encryption { ours: false } => {
-                f.write_str("tls-cluster is yes at the peer, and no here")
+                f.write_str("tls-cluster is yes at the peer, and no here; auto means yes at a node that serves only TLS")
             }
             LinkError::Timeout => f.write_str("the peer did not answer the handshake in time"),
             LinkError::NotShoal => f.write_str("the peer does not speak the protocol of Shoal's nodes"),

@@ -131,10 +131,10 @@ pub(super) fn name(hello: &[u8; HELLO]) -> u64 {
     Reader { bytes: &hello[HELLO - 8..] }.u64()
 }
 
-/// The node that `hello` claims to come from, if that is a member of `cluster`.
-pub(super) fn member(hello: &[u8; HELLO], cluster: u64) -> Option<u64> {
+/// The cluster and the node that `hello` claims to come from.
+pub(super) fn sender(hello: &[u8; HELLO]) -> (u64, u64) {
     let peer = Reader { bytes: &hello[MAGIC.len() + 4..] }.peer(0);
-    (peer.cluster == cluster).then_some(peer.node)
+    (peer.cluster, peer.node)
 }
 
 /// The answer to a peer that does not meet `requirement`.

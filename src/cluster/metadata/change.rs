@@ -145,6 +145,16 @@ pub enum Change {
         #[serde(deserialize_with = "nested")]
         change: Box<Change>,
     },
+    /// A primary that has yet to serve gets a later epoch, as its copy has entries of epochs that the metadata have lost: see
+    /// `consensus/fork.rs`.
+    RaiseEpoch {
+        /// The partition.
+        partition: u8,
+        /// Its epoch.
+        epoch: u64,
+        /// The epoch of the copy's last entry.
+        above: u64,
+    },
 }
 
 impl Change {
@@ -165,6 +175,7 @@ impl Change {
             | Change::DropCopy { partition, .. }
             | Change::HandOver { partition, .. }
             | Change::HandedOver { partition, .. }
+            | Change::RaiseEpoch { partition, .. }
             | Change::Restart { partition, .. } => Box::new(std::iter::once(usize::from(*partition))),
             Change::InSync { caught_up, .. } => Box::new(caught_up.iter().map(|(at, ..)| usize::from(*at))),
             Change::Several(_) | Change::Once { .. } | Change::Set(_) => Box::new(std::iter::empty()),
@@ -272,6 +283,7 @@ impl Metadata {
             Change::HandOver { partition, epoch, to } => self.hand_over(partition, epoch, to),
             Change::HandedOver { partition, period, to } => self.handed_over(partition, period, to),
             Change::Restart { partition, epoch, node } => self.restart(partition, epoch, node),
+            Change::RaiseEpoch { partition, epoch, above } => self.raise_epoch(partition, epoch, above),
             Change::Copies(copies) => self.set_copies(copies),
             Change::Pin { partitions, node } => self.pin(&partitions, node),
         };
@@ -555,6 +567,18 @@ impl Metadata {
                 assignment.joining.clear();
                 assignment.promote(node);
                 assignment.empty_since = assignment.epoch;
+                Outcome::Changed
+            }
+        }
+    }
+
+    fn raise_epoch(&mut self, partition: u8, epoch: u64, above: u64) -> Outcome {
+        match self.present(partition, epoch) {
+            Err(refused) => refused,
+            Ok(assignment) => {
+                let Some(primary) = assignment.primary() else { return Outcome::Refused(Refusal::WrongRole) };
+                assignment.epoch = epoch.max(above);
+                assignment.promote(primary);
                 Outcome::Changed
             }
         }

@@ -339,8 +339,8 @@ fn refusal(why: Refusal) -> CmdError {
         Refusal::WrongRole => "ERR that node only votes and holds no data",
         Refusal::Up => IS_UP,
         Refusal::LastCopy => {
-            "ERR that node has the only copy of some partitions: wait until it is back, or for ten minutes (its cluster-disk-timeout if it has a disk), after which they begin anew; \
-             CLUSTER FORGET node FORCE has them begin anew, empty or from older copies, at once"
+            "ERR that node has the only copy of some partitions: start it again. If its keys are lost for good, \
+             CLUSTER FORGET node FORCE has them begin anew, empty or from older copies"
         }
         Refusal::Founded | Refusal::OldIncarnation | Refusal::OldEpoch => {
             "ERR the cluster has changed meanwhile: ask again"

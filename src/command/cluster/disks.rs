@@ -1,16 +1,49 @@
-//! The table of CLUSTER STATUS with each node's persistence and disk, and the warnings about them.
+//! What clients are told of the nodes' persistence and disks: the table of CLUSTER STATUS with its warnings, and the state of the logs.
 
 use super::health::Health;
 use super::verdict::Warnings;
 use super::view::View;
-use crate::cluster::disks;
+use crate::cluster::metadata::{NodeId, Setting};
+use crate::cluster::{disks, logged};
 use crate::command::server::info::human;
+use crate::config::id;
 use crate::engine::table::command::Cx;
 use crate::state::State;
 use crate::state::cluster::load::{Storage, free_disk_bytes};
 use std::collections::BTreeMap;
 
 const HEADINGS: [&str; 5] = ["log", "snapshots", "last save", "disk free", "disk"];
+
+/// Whether this node has an append-only log. A gateway goes by its members, unless none has told it lately.
+pub(crate) fn has_log(state: &State) -> bool {
+    let cluster = &state.cluster;
+    if !cluster.is_gateway() {
+        return state.wants_log();
+    }
+    let storage = |node| cluster.loads.storage_of(node, cluster.now_ns());
+    let told = Vec::from_iter(cluster.serving_nodes().into_iter().filter_map(storage));
+    is_log_ordered(state) || told.is_empty() || told.iter().any(|storage| storage.appendfsync.is_some())
+}
+
+/// The number of running members that have yet to complete the first base of a log. That is all without one if it `is_ordered`,
+/// and otherwise those that say they want one.
+pub(crate) fn logs_to_come(state: &State, is_ordered: bool) -> usize {
+    let (cluster, map) = (&state.cluster, state.cluster.map());
+    let wants_log = |node: NodeId| {
+        let is_told =
+            || cluster.loads.storage_of(node, cluster.now_ns()).is_some_and(|it| it.appendfsync.is_some());
+        is_ordered || if node == cluster.me() { state.wants_log() } else { is_told() }
+    };
+    disks::writers(&map).filter(|node| !logged::has_log(&map, *node) && wants_log(*node)).count()
+}
+
+/// Whether a command has turned on the logs of all members. Their own reports of that come later than its reply.
+pub(crate) fn is_log_ordered(state: &State) -> bool {
+    let map = state.cluster.map();
+    let agreed = |name: &str| map.settings.get(&Setting::Directive(name.into())).and_then(Option::as_deref);
+    agreed(id::APPENDONLY.name()) == Some(b"yes")
+        || agreed(id::SAVE.name()).is_some_and(|rules| !rules.is_empty())
+}
 
 /// Writes the table of a cluster. Members that have not told lately have dashes.
 pub(super) fn describe(

@@ -16,7 +16,7 @@ use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// CLUSTER EACH command [arg ...]
 pub(super) fn each(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let renamed = rename::resolve_for(&cx.state.config, &cx.client.caller, args.from(2))?;
+    let renamed = rename::resolve_for(cx.state, &cx.client.caller, args.from(2))?;
     let request = renamed.unwrap_or_else(|| OwnedArgs::from(args.from(2)));
     let row = table::find(request.as_args())?;
     permission::admit_waiting(cx.state, cx.client, row, request.as_args())?;

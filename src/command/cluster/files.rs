@@ -39,7 +39,7 @@ impl Records {
         if items.iter().any(|item| matches!(item, Item::User(_))) || in_effect.keys().any(is_from_file) {
             items.extend(in_effect.keys().filter(|item| matches!(item, Item::User(name) if name != DEFAULT)));
         }
-        for item in items {
+        for item in items.into_iter().filter(|item| !declared::is_per_node(map, item)) {
             let declared =
                 self.0.iter().map(|(node, record)| (*node, record.fingerprints.get(item).copied()));
             // A witness serves no keys, so its files need not repeat the others'.

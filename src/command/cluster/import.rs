@@ -50,6 +50,7 @@ pub(super) fn replicaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     crate::command::server::shared_settings::must_be_changeable(cx)?;
     let waiter = if may_wait {
         blocking::wait(cx, args, std::iter::empty(), Timeout::NEVER, Nothing::Null);
+        cx.client.shared.set_flag(crate::state::clients::client_flag::PROCEEDS, true);
         cx.client.request.blocked.as_ref().map(|blocked| Arc::clone(&blocked.waiter))
     } else {
         cx.out.ok();

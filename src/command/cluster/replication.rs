@@ -5,7 +5,6 @@
 use super::import::{self, replicaof};
 use crate::cluster::metadata::NodeId;
 use crate::command::server::followers::awaits_feeds;
-use crate::config::id;
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{BackgroundJob, WaitRequest};
 use crate::engine::error::{self, CmdError};
@@ -16,7 +15,6 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::engine::table::inspect::Inspect;
 use crate::ordered::ColdSort;
-use crate::state::State;
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::export::{Feed, Phase};
 use crate::state::replication::ReplicationStream;
@@ -280,24 +278,13 @@ fn wait(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Whether this node has an append-only log. A gateway goes by its members, unless none has told it lately.
-fn has_log(state: &State) -> bool {
-    let cluster = &state.cluster;
-    if !cluster.is_gateway() {
-        return state.config.flag(id::APPENDONLY);
-    }
-    let storage = |node| cluster.loads.storage_of(node, cluster.now_ns());
-    let told = Vec::from_iter(cluster.serving_nodes().into_iter().filter_map(storage));
-    told.is_empty() || told.iter().any(|storage| storage.appendfsync.is_some())
-}
-
 /// WAITAOF numlocal numreplicas timeout
 fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let local = Some(parse::int(&args[1])?).filter(|local| (0..=1).contains(local));
     let local = local.ok_or(CmdError::new("ERR value is out of range, value must between 0 and 1"))?;
     let replicas = parse::non_negative(&args[2])?;
     let timeout = blocking::timeout_ms(args, 3)?;
-    if local > 0 && !has_log(cx.state) {
+    if local > 0 && !super::disks::has_log(cx.state) {
         return Err(CmdError::new(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         ));

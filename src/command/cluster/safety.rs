@@ -55,16 +55,8 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     if let count @ 1.. = map.partitions.iter().filter(is_unstored).count() {
         return Err(format!("disk: the other copies of {count} partitions are at nodes whose disks fail"));
     }
-    // A new node of a cluster that is saved by hand has no file by which it could tell.
-    let is_due_at = |node| cluster.loads.storage_of(node, cluster.now_ns()).is_some_and(|it| it.is_save_due);
-    if state.is_save_due(map) || map.serving_nodes().any(is_due_at) {
-        let status = state.snapshots.status();
-        let progress = if status.has_failed {
-            "it has failed".into()
-        } else {
-            format!("this node has written {} keys", status.keys_saved)
-        };
-        return Err(format!("saving: partitions have moved, and need a new snapshot ({progress})"));
+    if let count @ 1.. = super::disks::logs_to_come(state, false) {
+        return Err(format!("saving: {count} nodes are writing the first base of their logs"));
     }
     Ok(())
 }

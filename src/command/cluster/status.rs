@@ -13,8 +13,7 @@ use crate::cluster::lease::bound_ms;
 use crate::cluster::metadata::{Assignment, Member, Metadata, NodeId, Standing};
 use crate::cluster::plan::Movement;
 use crate::cluster::probation;
-use crate::cluster::returning::disk_timeout_s;
-use crate::cluster::saved::Survey;
+use crate::cluster::returning::{describe_wait, disk_timeout_s, patience_for_ns};
 use crate::cluster::zones;
 use crate::config::id;
 use crate::engine::error::CmdError;
@@ -58,7 +57,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     unreached.retain(|node, _| map.members.contains_key(node));
     troubles(cluster, map, &unreached, &mut text);
     incompatible(cluster, &mut warnings, &mut text);
-    missing_disks(cluster, map, &mut text);
+    missing_disks(cx.state, map, &mut text);
     slow_script(cx.state, &mut text);
     if map.is_founded() {
         text.push('\n');
@@ -69,7 +68,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
         sick_nodes(cluster, map, &mut warnings, &mut text);
         lease_time(map, cx.state.config.int(id::CLUSTER_LEASE_TIME) as u64, &mut text);
-        partitions(&health, &mut text);
+        partitions(cx.state, &health, &mut text);
         if health.is_stalled {
             text += "left to do: unknown until a majority of the voters has a leader\n";
         } else {
@@ -140,16 +139,17 @@ fn slow_script(state: &State, text: &mut String) {
 }
 
 /// Lists the nodes that partitions wait for, as their disks may have the freshest copies.
-fn missing_disks(cluster: &Cluster, map: &Metadata, text: &mut String) {
-    let own = cluster.missing_disks.lock();
+fn missing_disks(state: &State, map: &Metadata, text: &mut String) {
+    let own = state.cluster.missing_disks.lock();
     own.iter().for_each(|line| *text += &format!("WAITING FOR A DISK: {line}\n"));
     for node in map.members.keys().filter(|node| !map.is_up(**node)) {
         let held = count(map, |assignment| assignment.in_sync.contains(node));
-        if let Some(timeout_s) = disk_timeout_s(map, *node).filter(|_| held > 0) {
+        if held > 0 && disk_timeout_s(map, *node).is_some() {
             *text += &format!(
                 "node {} is down with in-sync copies of {held} partitions on its disk. Those that no running node has \
-                 wait for it for {timeout_s} s, or until CLUSTER FORGET {node:016x} FORCE\n",
-                map.name(*node)
+                 wait for it {}, or until CLUSTER FORGET {node:016x} FORCE\n",
+                map.name(*node),
+                describe_wait(patience_for_ns(map, *node, true, state.absence_timeout_s()))
             );
         }
     }
@@ -237,7 +237,7 @@ fn lease_time(map: &Metadata, configured_ms: u64, text: &mut String) {
     }
 }
 
-fn partitions(health: &Health, text: &mut String) {
+fn partitions(state: &State, health: &Health, text: &mut String) {
     let map = &*health.map;
     let serving_nodes = map.serving_nodes().filter(|node| health.is_up(*node)).count();
     *text += &format!(
@@ -279,9 +279,13 @@ fn partitions(health: &Health, text: &mut String) {
         let what = format!("served by nobody, as all copies are at {}", names.join(" and "));
         list(&what, &|number, a| map.is_unserved(number) && a.in_sync == *holders);
     }
-    if silent().next().is_some() {
-        *text += "they are served again once such a node is back, and begin anew, empty or from older copies, once all are silent for ten minutes, \
-                  or for their cluster-disk-timeout if they have disks; CLUSTER FORGET node FORCE has them begin anew at once\n";
+    let patience_ns = |node: &NodeId| patience_for_ns(map, *node, false, state.absence_timeout_s());
+    if let Some(longest_ns) = silent().flatten().map(patience_ns).max() {
+        *text += &format!(
+            "they are served again once such a node is back, and wait for that {}; CLUSTER FORGET node FORCE has them \
+             begin anew at once, empty or from older copies\n",
+            describe_wait(longest_ns)
+        );
     }
 }
 
@@ -357,12 +361,6 @@ fn drained(health: &Health, text: &mut String) {
         let address = address(map, member.id);
         *text += &if serves + holds == 0 && health.needs_vote_of(member.id) {
             format!("draining: {address} holds nothing any more, but the others still need its vote\n")
-        } else if serves + holds == 0
-            && let saved @ 1.. = Survey::of(map).only_at(member.id)
-        {
-            format!(
-                "draining: {address} has the last saved copy of {saved} partitions, until the others have saved\n"
-            )
         } else if serves + holds == 0 {
             format!("drained: {address} holds nothing any more and may be stopped\n")
         } else {

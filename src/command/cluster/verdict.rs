@@ -1,6 +1,7 @@
 //! The end of CLUSTER STATUS: one line that says whether all is well, and one for each thing to do. `shoal status` prints these first.
 
 use super::health::Health;
+use crate::cluster::metadata::Assignment;
 use crate::state::State;
 use crate::state::readiness::NotReady;
 
@@ -110,9 +111,19 @@ fn look_at_cluster(state: &State, health: &Health, found: &mut Findings) {
                 format!("check {address} and the network to it"),
             );
         } else {
-            let step = format!(
-                "start {address} again; if it is gone for good, start a new node, then CLUSTER FORGET {id:016x}"
-            );
+            let is_needed = |(number, assignment): (u8, &Assignment)| {
+                health.waiting.contains(number) || map.is_unserved(number) && assignment.involves(id)
+            };
+            let step = if map.numbered().any(is_needed) {
+                format!(
+                    "start {address} again with its dir, as keys wait for it; only if its data is lost for good, give up what \
+                     no other node has: CLUSTER FORGET {id:016x} FORCE"
+                )
+            } else {
+                format!(
+                    "start {address} again; if it is gone for good, start a new node, then CLUSTER FORGET {id:016x}"
+                )
+            };
             found.add(DEGRADED, format!("{address} is down"), step);
         }
     }

@@ -3,10 +3,11 @@
 //! KEYS, SCAN and RANDOMKEY visit one partition after another. The upper 32 bits of a SCAN cursor are the
 //! number of the partition, the lower 32 bits the cursor within it. Every key that is present during the
 //! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
-//! keys of one slot, only the partition of that slot is searched.
+//! keys of one slot, only the partition of that slot is searched. Warm mode adds keys: see `upstream.rs`.
 
+use super::upstream::{Listed, Step, query};
 use crate::config::id;
-use crate::engine::client::Waiting;
+use crate::engine::client::{Client, Waiting};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::place::aware;
@@ -21,9 +22,11 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::needs::partitions;
+use crate::state::State;
 use crate::state::keyspace::events::silently;
 use crate::state::keyspace::partition::{PARTITIONS, Sharding};
 use crate::state::replication::exported::Whole;
+use crate::state::warm::listing::{Extent, Query};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::table::Keyed;
@@ -41,6 +44,10 @@ const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_
 /// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     command("dbsize", 1, Group::Server, dbsize)
+        .inspect(&Inspect {
+            lists: |state, client, _| query(state, client.db, Extent::All, None),
+            ..Inspect::NONE
+        })
         .in_proxy(InProxy::Passed)
         .fact(Fact::RunsOnEach)
         .fact(Fact::AskedOfEachNode)
@@ -85,7 +92,11 @@ pub const COMMANDS: &[Command] = &[
         ])
         .doc("1.0.0", "[ASYNC | SYNC]", "Removes all keys from the current database."),
     row("keys", 2, keys)
-        .inspect(&Inspect { key_pattern: |args| args.get(1), ..Inspect::NONE })
+        .inspect(&Inspect {
+            key_pattern: |args| args.get(1),
+            lists: |state, client, args| query(state, client.db, Extent::All, Some(&args[1])),
+            ..Inspect::NONE
+        })
         .in_proxy(InProxy::Passed)
         .fact(Fact::AskedOfEachNode)
         .spread(Spread::Partitions(Merge::Concat))
@@ -94,12 +105,16 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("1.0.0", "pattern", "Returns all key names that match a pattern."),
     row("randomkey", 1, randomkey)
+        .inspect(&Inspect {
+            lists: |state, client, _| query(state, client.db, Extent::Sample, None),
+            ..Inspect::NONE
+        })
         .in_proxy(InProxy::Passed)
         .spread(Spread::Partitions(Merge::Random))
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
         .doc("1.0.0", "", "Returns a random key name from the database."),
     row("scan", -2, scan_)
-        .inspect(&Inspect { key_pattern: scan_pattern, ..Inspect::NONE })
+        .inspect(&Inspect { key_pattern: scan_pattern, lists: scan_query, ..Inspect::NONE })
         .in_proxy(InProxy::Passed)
         .fact(Fact::AskedOfEachNode)
         .fact(Fact::RepeatsCount)
@@ -109,7 +124,7 @@ pub const COMMANDS: &[Command] = &[
         .history(&[("6.0.0", "Added the `TYPE` subcommand.")])
         .doc(
             "2.8.0",
-            "cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE]",
+            "cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE] [LOCAL]",
             "Iterates over the key names in the database.",
         ),
     command("swapdb", 3, Group::Server, swapdb)
@@ -131,7 +146,10 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 /// DBSIZE
 fn dbsize(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (db, mut len) = (cx.keys.db, 0);
-    cx.keys.each_partition(|_, partition| len += partition.dbs[db].key_count());
+    let upstream = Listed::of(cx, query(cx.state, db, Extent::All, None))?;
+    cx.keys.each_partition(|number, partition| {
+        len += partition.dbs[db].key_count() + upstream.missing_in(number, partition).len();
+    });
     cx.out.int(len as i64);
     Ok(())
 }
@@ -279,6 +297,7 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let pattern = Some(&args[1]).filter(|pattern| *pattern != b"*");
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let searched = partitions(&cx.state.keyspace.sharding(), db, pattern);
+    let upstream = Listed::of(cx, query(cx.state, db, Extent::All, Some(&args[1])))?;
     let Cx { keys, out, .. } = cx;
     let array = out.deferred_array();
     let glob = pattern.map(|pattern| Glob::new(pattern, false));
@@ -286,6 +305,10 @@ fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (ends_stale, mut expired, mut len) = (keys.may_end_stale(), Vec::<Box<[u8]>>::new(), 0);
     for number in searched {
         keys.visit(number, |partition| {
+            for key in upstream.missing_in(number, partition) {
+                out.bulk(key);
+                len += 1;
+            }
             for entry in partition.dbs[db].iter().filter(|entry| is_listed(entry)) {
                 if !entry.is_expired(due_ms) {
                     out.bulk(entry.key());
@@ -313,26 +336,69 @@ fn type_name(name: &[u8]) -> Result<&[u8], CmdError> {
     Err(CmdError::with(format!("ERR unknown type name '{}'", String::from_utf8_lossy(name))))
 }
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE]
-fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    let mut cursor = scan::cursor(&args[1])?;
-    let (mut wanted_type, mut ends_stale) = (None, true);
-    let options = scan::Options::parse(args, 2, |args, at| {
-        if is(&args[*at], "type") {
-            wanted_type = Some(type_name(operand(args, at)?)?);
-        } else if is(&args[*at], "keepstale") {
-            ends_stale = false;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
-    })?;
-    let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
-    let is_for_share = cx.client.request.is_for_share && !cx.client.is_peer() && !is_nested(cx.client);
+/// The arguments of SCAN.
+struct Scan<'a> {
+    cursor: u64,
+    options: scan::Options<'a>,
+    wanted_type: Option<&'a [u8]>,
+    ends_stale: bool,
+    /// Whether it leaves out the keys that only upstream servers have.
+    is_local: bool,
+}
+
+impl<'a> Scan<'a> {
+    fn parse(args: Args<'a>) -> Result<Scan<'a>, CmdError> {
+        let cursor = scan::cursor(&args[1])?;
+        let (mut wanted_type, mut ends_stale, mut is_local) = (None, true, false);
+        let options = scan::Options::parse(args, 2, |args, at| {
+            if is(&args[*at], "type") {
+                wanted_type = Some(type_name(operand(args, at)?)?);
+            } else if is(&args[*at], "keepstale") {
+                ends_stale = false;
+            } else if is(&args[*at], "local") {
+                is_local = true;
+            } else {
+                return Ok(false);
+            }
+            Ok(true)
+        })?;
+        Ok(Scan { cursor, options, wanted_type, ends_stale, is_local })
+    }
+
+    /// Its step among the keys of upstream servers, if it has one, and what these have to list for that.
+    fn upstream(&self, state: &State, client: &Client) -> Option<(Step, Option<Query>)> {
+        let step = Step::at(state, client, self.cursor, self.options.pattern()).filter(|_| !self.is_local)?;
+        let query = step.query(state, &self.options, self.wanted_type);
+        Some((step, query))
+    }
+}
+
+fn scan_query(state: &State, client: &Client, args: Args) -> Option<Query> {
+    Scan::parse(args).ok()?.upstream(state, client)?.1
+}
+
+/// Whether a SCAN is for this node's share of the keys, and whether it skips other nodes for that or any other reason.
+pub(super) fn scan_scope(state: &State, client: &Client) -> (bool, bool) {
+    let is_for_share = client.request.is_for_share && !client.is_peer() && !is_nested(client);
     // A cluster-aware client scans every node separately.
-    let is_alone = is_for_share || is_redirected(cx.state, cx.client);
-    let share_mark = is_for_share
-        .then(|| if cursor == 0 { aware::share_mark(cx.state) } else { cursor & !scan::POSITION });
+    (is_for_share, is_for_share || is_redirected(state, client))
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE] [LOCAL]
+fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+    let (mut request, mut reply) = (Scan::parse(args)?, scan::Reply::new(cx.out));
+    let mut share_mark = (request.cursor != 0).then_some(request.cursor & !scan::POSITION);
+    if let Some((step, query)) = request.upstream(cx.state, cx.client) {
+        if let Some(next) = step.take(cx, query, |key| reply.push(Element::Str(key)))? {
+            reply.send(cx.out, next);
+            return Ok(());
+        }
+        (request.cursor, share_mark) = (step.own_keys(cx.state), None);
+    }
+    let Scan { mut cursor, options, wanted_type, ends_stale, .. } = request;
+    let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
+    let (is_for_share, is_alone) = scan_scope(cx.state, cx.client);
+    let share_mark = is_for_share.then(|| share_mark.unwrap_or_else(|| aware::share_marks(cx.state)[0]));
     if is_for_share {
         // With some upper bit set, a walk that cannot enter the first partition does not look finished.
         let mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
@@ -350,7 +416,6 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             }
         })
     };
-    let mut reply = scan::Reply::new(cx.out);
     let next =
         walk_partitions(cx, cursor, walk, scan_one, |entry: &Entry| reply.push(Element::Str(entry.key())));
     reply.send(cx.out, share_mark.filter(|_| next != 0).map_or(next, |mark| mark | (next & scan::POSITION)));
@@ -451,12 +516,21 @@ pub(crate) fn walk_partitions(
 fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut rng = fastrand::Rng::new();
+    let upstream = Listed::of(cx, query(cx.state, db, Extent::Sample, None))?;
     loop {
         // A partition is chosen with a probability equal to its share of all keys, so all keys are equally
         // likely.
-        let mut lens = [0; PARTITIONS];
-        cx.keys.each_partition(|number, partition| lens[usize::from(number)] = partition.dbs[db].key_count());
+        let (mut lens, mut missing) = ([0; PARTITIONS], Vec::new());
+        cx.keys.each_partition(|number, partition| {
+            lens[usize::from(number)] = partition.dbs[db].key_count();
+            missing.extend(upstream.missing_in(number, partition));
+        });
         let mut left = match lens.iter().sum() {
+            // A sample does not tell how many keys are only upstream, so they get half of the turns.
+            all if let Some(key) = rng.choice(missing).filter(|_| all == 0 || rng.bool()) => {
+                cx.out.bulk(key);
+                return Ok(());
+            }
             0 => {
                 cx.out.null();
                 return Ok(());

@@ -171,7 +171,7 @@ fn shutdown(context: &mut RequestContext, valid: bool) {
 
 /// Whether `flush_all` is disabled.
 pub(super) fn keeps_items(state: &State) -> bool {
-    !state.config.flag(id::MEMCACHED_FLUSH_ALL)
+    !state.config.flag(id::MEMCACHED_FLUSH_ALL) || state.memcache.nodes_refuse_flush.load(Ordering::Acquire)
 }
 
 /// The Unix time in ms at which a `flush_all` with this delay in seconds takes effect; `None` if immediately.

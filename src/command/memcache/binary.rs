@@ -68,7 +68,8 @@ pub(super) fn run(context: &mut RequestContext, frame: &Frame, progress: &mut Pr
         }
         Request::Store { .. } => return store(context, frame),
         Request::Delete { key, compare } => {
-            return on_key(context, key, Access::Update, |keys, out| {
+            let access = if compare.is_some() { Access::Update } else { Access::Delete };
+            return on_key(context, key, access, |keys, out| {
                 let deleted = item::delete_version(keys, key, compare);
                 finish(out, frame, deleted.map(|()| 0).map_err(uncounted));
             });

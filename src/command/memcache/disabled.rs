@@ -3,6 +3,7 @@
 //! A request is refused if any Redis command that does the same is disabled or renamed: memcached clients have
 //! no way to give the new name.
 
+use crate::config::features::Features;
 use crate::engine::context::RequestContext;
 use shoal_protocol::memcache::binary::Request as Binary;
 use shoal_protocol::memcache::{Request, Verb};
@@ -27,11 +28,11 @@ pub(super) fn binary(context: &RequestContext, request: &Binary) -> bool {
 /// The client's own node has checked a request that it forwards.
 #[inline]
 fn applies(context: &RequestContext) -> bool {
-    !context.state.config.renamed().is_empty() && !context.client.is_peer()
+    context.state.config.switches.on().any(Features::RENAMES) && !context.client.is_peer()
 }
 
 fn is_any_renamed(context: &RequestContext, commands: Commands) -> bool {
-    context.state.config.renamed().iter().any(|(own, new)| own != new && commands.contains(&own.as_str()))
+    context.state.renamed.read().iter().any(|(own, new)| own != new && commands.contains(&own.as_str()))
 }
 
 fn of_text(request: &Request) -> Commands {

@@ -216,7 +216,8 @@ pub(super) fn delete(context: &mut RequestContext, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    on_key(context, key, Access::Update, |keys, out| {
+    let access = if meta.cas().is_some() { Access::Update } else { Access::Delete };
+    on_key(context, key, access, |keys, out| {
         let code = delete_here(keys, key, meta);
         if !(code == Code::Hd && meta.quiet()) {
             let mut line = MetaLine::new(out, code);

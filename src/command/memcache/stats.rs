@@ -300,7 +300,7 @@ fn settings(context: &mut RequestContext, form: Form) {
     w.flag("auth_enabled_sasl", false);
     w.flag("auth_enabled_ascii", super::admin::wants_password(state));
     w.number("item_size_max", config.size(id::MEMCACHED_MAX_ITEM_SIZE));
-    w.flag("flush_enabled", config.flag(id::MEMCACHED_FLUSH_ALL));
+    w.flag("flush_enabled", !super::admin::keeps_items(state));
     w.flag("dump_enabled", true);
     w.flag("maxconns_fast", true);
     w.text("hash_algorithm", "ahash");

@@ -2,7 +2,7 @@
 
 use super::{Progress, say};
 use crate::engine::context::{Flow, RequestContext};
-use crate::engine::place::upstream::{Form, is_full, pass};
+use crate::engine::place::upstream::{Form, is_full, pass, undeclared};
 use crate::state::memcache::Count;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request};
@@ -17,8 +17,15 @@ pub(super) fn text(
     raw: &[u8],
     progress: &Progress,
 ) -> Option<Flow> {
-    let stores = matches!(request, Request::Store { .. } | Request::MetaSet { .. });
-    if let Some(flow) = unless_proxied(context, stores) {
+    let uses_items = || {
+        matches!(request, Request::Get { .. } | Request::Gat { .. } | Request::FlushAll { .. })
+            || request.key(&mut KeyScratch::default()).is_some()
+    };
+    if let Some(why) = refusal(context).filter(|_| uses_items()) {
+        say(context.out, request.noreply(), format!("SERVER_ERROR {why}\r\n").as_bytes());
+        return Some(Flow::Next);
+    }
+    if let Some(flow) = unless_proxied(context) {
         return flow;
     }
     match request {
@@ -44,7 +51,13 @@ pub(super) fn text(
 /// Like [`text`], for the binary protocol.
 #[inline(never)]
 pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> Option<Flow> {
-    if let Some(flow) = unless_proxied(context, matches!(frame.request, binary::Request::Store { .. })) {
+    let uses_items =
+        || matches!(frame.request, binary::Request::FlushAll { .. }) || frame.request.key().is_some();
+    if let Some(why) = refusal(context).filter(|_| uses_items()) {
+        binary::write::failure(context.out, frame.tag, &why);
+        return Some(Flow::Next);
+    }
+    if let Some(flow) = unless_proxied(context) {
         return flow;
     }
     match frame.request {
@@ -61,13 +74,17 @@ pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) ->
     Some(super::ran(context, Flow::Next))
 }
 
-/// What becomes of any request, unless the connection is in proxy mode and has room for it. It `stores` an item or not.
-fn unless_proxied(context: &RequestContext, stores: bool) -> Option<Option<Flow>> {
+/// Why the connection's database has no items, if a proxy refuses it.
+fn refusal(context: &RequestContext) -> Option<String> {
+    let client = &*context.client;
+    (context.state.upstreams.is_undeclared(client.db) && !client.is_peer())
+        .then(|| undeclared(client.db).to_string().trim_start_matches("ERR ").into())
+}
+
+/// What becomes of any request, unless the connection is in proxy mode and has room for it.
+fn unless_proxied(context: &RequestContext) -> Option<Option<Flow>> {
     let client = &*context.client;
     if client.is_peer() || !context.state.upstreams.is_proxied(client.db) {
-        if stores {
-            context.state.upstreams.note_own_write(client.db);
-        }
         return Some(client.pipeline.proxied.is_some().then_some(Flow::Contended));
     }
     is_full(client).then_some(Some(Flow::Contended))

@@ -12,7 +12,7 @@ use shoal_protocol::memcache::binary::{Frame, write};
 /// [`end_text`] or [`end_binary`] answers it in its own protocol.
 #[cold]
 pub(super) fn load(client: &mut Client, keys: &mut Keys, key: &[u8], access: Access) -> Option<Flow> {
-    if access != Access::Read && keys.write_stops().is_switching(keys.db) {
+    if access.writes() && keys.write_stops().is_switching(keys.db) {
         return Some(Flow::Contended);
     }
     if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut client.request.fetches) {

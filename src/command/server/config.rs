@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::config::cache::{Caches, is_setting};
 use crate::config::table::{Id, concerns_data};
 use crate::config::upstream::{has_password, without_secrets};
-use crate::config::{Caller, ConfigChange, SetError, acl_file, id, to_bytes};
+use crate::config::{Caller, ConfigChange, SetError, acl_file, id, persistence, to_bytes};
 use crate::engine::admit::users;
 use crate::engine::client::Waiting;
 use crate::engine::error::{self, CmdError};
@@ -76,6 +76,11 @@ fn get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         found.retain(|(name, value)| {
             value.is_empty() || Id::find(name).is_none_or(|id| without_secrets(id, value) == *value)
         });
+    }
+    // At a gateway, the default's rules would say that the nodes keep their data, whether they do or not.
+    if cx.state.config.ignores_save(cx.state.cluster.is_on()) {
+        let rules = found.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(id::SAVE.name()));
+        rules.for_each(|(_, value)| value.clear());
     }
     cx.client.pipeline.is_described = false;
     if let Some(servers) = description(cx.state, cx.client, Subject::Directives) {
@@ -319,7 +324,9 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 const OF_SET: Inspect = Inspect {
     is_secret,
     refusal_on_each: |args| {
-        let has_shared = args.iter().skip(2).step_by(2).any(is_shared);
+        // The members may have different values of these.
+        let is_of_disk = |name: &[u8]| persistence::DIRECTIVES.iter().any(|id| parse::is(name, id.name()));
+        let has_shared = args.iter().skip(2).step_by(2).any(|name| is_shared(name) && !is_of_disk(name));
         has_shared.then_some("ERR all nodes share that directive: use CONFIG SET without CLUSTER EACH")
     },
     redefinition: Some(Redefinition {

@@ -100,7 +100,7 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         }
         ("set-disable-deny-scripts", 3) => cx.state.scripts.allow_all(number(&args[2]) != 0),
         ("sleep", 3) => sleep(&args[2]),
-        ("loadaof", 2) if cx.state.config.flag(id::APPENDONLY) => return load_log(cx, args),
+        ("loadaof", 2) if cx.state.wants_log() => return load_log(cx, args),
         ("change-repl-id" | "loadaof", 2)
         | ("aof-flush-sleep" | "client-enforce-reply-list" | "dict-resizing", 3)
         | ("drop-cluster-packet-filter" | "stringmatch-test", 3) => {}

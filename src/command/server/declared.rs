@@ -4,7 +4,7 @@
 use crate::cluster::declared::{Item, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, Setting};
 use crate::config::table::Id;
-use crate::config::{Config, acl_file, id};
+use crate::config::{Config, acl_file, id, persistence};
 use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::acl::DEFAULT;
@@ -82,6 +82,7 @@ pub(crate) fn edits(state: &State) -> BTreeSet<Item> {
             && record.fingerprints.get(item) != Some(&fingerprint(&own_users(state)[item]))
     };
     edits.retain(|item| now.contains_key(item) || !(is_witness || was_void(item)));
+    edits.retain(|item| !is_per_node(&map, item));
     // A program that no longer declares a cache may open it instead, unless another one takes its place.
     if let Some(declared) = &state.config.declared_caches {
         let present = state.config.named_caches();
@@ -128,6 +129,11 @@ pub(crate) fn is_agreed(map: &Metadata, item: &Item) -> bool {
         Item::Directive(name) if name != id::COPIES.name() => Setting::Directive(name.clone()),
         Item::Directive(_) | Item::Cache { .. } => return true,
     })
+}
+
+/// Whether an item is a directive of persistence that no command has set yet, so that an edit concerns only its own node.
+pub(crate) fn is_per_node(map: &Metadata, item: &Item) -> bool {
+    directive_of(item).is_some_and(|id| persistence::DIRECTIVES.contains(&id)) && !is_agreed(map, item)
 }
 
 fn own_users(state: &State) -> Values {

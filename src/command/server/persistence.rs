@@ -9,7 +9,7 @@ use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
-use crate::state::snapshots::{Condition, Job, Purpose, has_rules};
+use crate::state::snapshots::{Condition, Job, Purpose};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
@@ -60,11 +60,11 @@ pub(super) fn may_wait(cx: &Cx) -> bool {
     cx.client.request.waiting == Waiting::Allowed && !cx.client.is_peer()
 }
 
-/// Answers FLUSHALL. With `save` set, a snapshot follows, so that the keys do not return after a crash.
+/// Answers FLUSHALL. At a lone node with `save`, a snapshot follows, so that the keys do not return after a crash.
 pub(crate) fn answer_flushall(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // The flush of an import precedes its full sync, and must not replace the last good snapshot.
-    if has_rules(&cx.state.config) && cx.state.import.plan().is_none() {
-        if may_wait(cx) && !cx.state.cluster.is_on() {
+    if cx.state.relies_on_snapshots() && cx.state.import.plan().is_none() {
+        if may_wait(cx) {
             return leave_to_task(cx, args, BackgroundJob::Snapshot(Job::Flushed));
         }
         cx.state.snapshots.status().scheduled.get_or_insert(Purpose::Rules);

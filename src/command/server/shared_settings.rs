@@ -13,7 +13,7 @@ use crate::cluster::metadata::{Agreed, Setting, Settings};
 use crate::command::script::{self, function};
 use crate::config::table::Id;
 use crate::config::upstream::{self, without_secrets};
-use crate::config::{self, Caller, Config};
+use crate::config::{self, Caller, Config, persistence};
 use crate::engine::clock::Clock;
 use crate::engine::error::{self, CmdError};
 use crate::engine::table::command::Cx;
@@ -114,12 +114,19 @@ fn exact<'a>(settings: &'a Agreed, name: &str, value: &'a [u8]) -> &'a [u8] {
         .unwrap_or(value)
 }
 
-/// All settings that this node would share; `None` while a script runs.
+/// The settings that this node gives a cluster that it founds; `None` while a script runs.
 pub fn own(state: &State) -> Option<Settings> {
     let mut settings = function::libraries(state)?;
     settings.extend(state.search.now().iter().map(Definition::made));
     settings.extend(acl::settings_of_users(state));
-    settings.extend(directives(state, Id::all()));
+    let declared = state.declared.get().values;
+    let is_commanded = |id: Id| {
+        declared.get(&Item::Directive(id.name().into())) != Some(&state.config.print(id).into_bytes())
+    };
+    settings.extend(directives(
+        state,
+        Id::all().filter(|id| !persistence::DIRECTIVES.contains(id) || is_commanded(*id)),
+    ));
     settings.extend(state.import.settings(state.cluster.me()));
     Some(settings)
 }
@@ -168,6 +175,17 @@ fn adopt_directives(state: &State, values: &[(&str, &[u8])]) -> bool {
     true
 }
 
+/// Applies the directives of persistence together, or the log could be off in between. Those that the `settings` lack are as in this
+/// node's files, also after a command on which the cluster has not agreed. Returns false if this must be tried again.
+fn adopt_persistence(state: &State, settings: &Agreed) -> bool {
+    let declared = state.declared.get().values;
+    let values = persistence::DIRECTIVES.into_iter().map(Id::name).filter_map(|name| {
+        let agreed = settings.get(&Setting::Directive(name.into())).and_then(Option::as_ref);
+        Some((name, &agreed.or(declared.get(&Item::Directive(name.into())))?[..]))
+    });
+    adopt_directives(state, &Vec::from_iter(values))
+}
+
 /// Lets clients use as many databases as the cluster has. This node may be able to hold more, but not fewer.
 fn adopt_databases(state: &State, value: &[u8]) {
     let (own, theirs) = (state.keyspace.max_databases(), String::from_utf8_lossy(value));
@@ -199,8 +217,9 @@ fn users_in(settings: &Agreed) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
 }
 
 /// Applies those of the settings that a starting member has `stored` which cannot wait for its cluster. Its own configuration may have
-/// passwords that commands have replaced long ago, and its data may fit only compressed.
+/// passwords that commands have replaced long ago, and may say nothing of its log. Its data may fit only compressed.
 pub(crate) fn adopt_stored(state: &State, stored: Agreed) {
+    adopt_persistence(state, &stored);
     let mut former = Config::default();
     for name in [config::id::COMPRESSION, config::id::CACHE].map(Id::name) {
         if let Some(Some(value)) = stored.get(&Setting::Directive(name.into()))
@@ -260,7 +279,7 @@ pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool 
     let of_upstream = upstream::DIRECTIVES
         .into_iter()
         .filter_map(|id| Some((id.name(), settings.get(&Setting::Directive(id.name().into()))?.as_deref()?)));
-    if !adopt_directives(state, &of_upstream.collect::<Vec<_>>()) {
+    if !adopt_directives(state, &of_upstream.collect::<Vec<_>>()) || !adopt_persistence(state, settings) {
         return false;
     }
     for (setting, value) in settings.besides_search() {

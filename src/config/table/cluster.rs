@@ -46,10 +46,10 @@ pub(super) const CLUSTER: Group = Group {
         .shared(),
         row(
             "cluster-disk-timeout",
-            Kind::Int { min: 1, max: i32::MAX as i64 },
-            "600",
-            "Seconds for which the others wait for this node if it has a log or a snapshot, and no running node \
-             has what is on its disk. Then they go on with their own copies, or empty.",
+            COUNT31,
+            "0",
+            "Seconds after which keys that only absent nodes have are given up. Set it at all nodes, as the longer time \
+             counts. With 0, the cluster waits for CLUSTER FORGET, or for 600 s if every database has an allkeys policy.",
         ),
         row(
             "cluster-rebuild-delay",
@@ -382,17 +382,17 @@ pub(super) const REPLICATION: Group = Group {
         row("repl-backlog-ttl", COUNT63, "3600", "Seconds for which they are kept for it; 0 means for ever."),
         row(
             "repl-dialect",
-            Kind::Enum(&["common", "redis", "valkey"]),
-            "common",
-            "What an external replica is sent that does not tell its version. With common, hash fields lose their TTLs; \
-             Redis 7.4 can take redis.",
+            Kind::Enum(&["auto", "common", "redis", "valkey"]),
+            "auto",
+            "How the TTLs of hash fields are sent to an external replica that does not tell its version. With auto, it gets them \
+             in a full sync, which fails before Redis 7.4. With common, they are left out.",
         ),
         row(
             "repl-modules",
             Kind::Enum(&["auto", "yes", "no"]),
             "auto",
             "Whether an external replica is sent JSON documents and Bloom filters, for which it needs Redis's modules. With auto, \
-             only Redis 8 is.",
+             Redis 8 is, and replication to others stops at the first such key. With no, they are left out.",
         ),
         row(
             "repl-disable-tcp-nodelay",

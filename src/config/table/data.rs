@@ -109,7 +109,7 @@ pub(super) const UPSTREAM: Group = Group {
         row(
             "upstream-writes",
             Kind::Enum(&["remove", "copy"]),
-            "remove",
+            "copy",
             "Whether a write in warm mode removes its key at the servers, or is made there too.",
         )
         .shared(),
@@ -432,10 +432,13 @@ pub(super) const SNAPSHOTS: Group = Group {
         row(
             "save",
             Kind::Words(value::save_points),
-            "",
-            "Pairs of seconds and changes: snapshot after so many seconds if so many keys changed. Empty takes \
-             none by itself: this is a cache.",
-        ),
+            "3600 1 300 100 60 10000",
+            "Pairs of seconds and changes: snapshot after so many seconds if so many keys changed. A member of a \
+             cluster keeps its data by its log instead, and takes snapshots too only if you set this. Empty keeps \
+             nothing without appendonly.",
+        )
+        .reload()
+        .shared(),
         row(
             "dbfilename",
             Kind::Text(value::db_file_name),
@@ -472,6 +475,13 @@ pub(super) const SNAPSHOTS: Group = Group {
              of stopping. The log lists them.",
         )
         .shared(),
+        row(
+            "import-allow-eviction",
+            BOOL,
+            "no",
+            "Let an import or a restore put keys into a database that evicts more than their source does.",
+        )
+        .shared(),
         row("rdb-del-sync-files", BOOL, "no", "Remove snapshots made to bring a copy up to date.").inert(),
         row("rdb-save-incremental-fsync", BOOL, "yes", "Flush a snapshot to disk as it is written."),
         row(
@@ -502,7 +512,15 @@ pub(super) const SNAPSHOTS: Group = Group {
 pub(super) const APPEND_ONLY_FILE: Group = Group {
     title: "Append-only file",
     rows: &[
-        row("appendonly", BOOL, "no", "Log every write to a file.").change(Mutability::NotWhileLoading),
+        row(
+            "appendonly",
+            BOOL,
+            "no",
+            "Log every write to a file. A member of a cluster also does that while save is set.",
+        )
+        .change(Mutability::NotWhileLoading)
+        .reload()
+        .shared(),
         row(
             "appendfilename",
             Kind::Text(value::append_file_name),
@@ -522,7 +540,9 @@ pub(super) const APPEND_ONLY_FILE: Group = Group {
             Kind::Enum(&["everysec", "always", "no"]),
             "everysec",
             "When to flush it to disk.",
-        ),
+        )
+        .reload()
+        .shared(),
         row(
             "no-appendfsync-on-rewrite",
             BOOL,

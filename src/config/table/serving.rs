@@ -72,6 +72,13 @@ pub(super) const NETWORK: Group = Group {
              that the node announces; '*' matches any text. Health checks may use any name.",
         ),
         row(
+            "admin-without-password",
+            Kind::Enum(&["metrics", "all"]),
+            "metrics",
+            "What admin-port serves besides health checks to a user that has no password. With all, any program \
+             that fetches URLs can read keys and values.",
+        ),
+        row(
             "protected-mode",
             BOOL,
             "yes",
@@ -204,10 +211,10 @@ pub(super) const TLS: Group = Group {
         row("tls-replication", BOOL, "no", "Use TLS to the server that replicaof names. Between nodes, tls-cluster decides."),
         row(
             "tls-cluster",
-            BOOL,
-            "no",
-            "Use TLS between nodes. Both sides present certificates, \
-             whatever tls-auth-clients says. It can be changed at one node after the other: a member may have plain links until \
+            Kind::Enum(&["no", "yes", "auto"]),
+            "auto",
+            "Use TLS between nodes. With auto, a member does if it has a TLS port and port is 0, and a gateway if its members do. \
+             With yes, both sides must present certificates, whatever tls-auth-clients says. It can be changed at one node after the other: a member may have plain links until \
              all of its own have been encrypted.",
         ),
         row(

@@ -47,9 +47,11 @@ fn the_reference_file_is_the_table() {
 
 #[test]
 fn the_examples_are_correct() {
-    for name in ["cluster.conf", "queues.conf", "sessions.conf"] {
-        let path = format!("{}/conf/{name}", env!("CARGO_MANIFEST_DIR"));
-        Config::load(&path).unwrap_or_else(|error| panic!("{error}"));
+    for name in ["cluster.conf", "gateway.conf", "queues.conf", "sessions.conf"] {
+        let mut config = Config::default();
+        config.set("include", &format!("{}/conf/{name}", env!("CARGO_MANIFEST_DIR"))).expect(name);
+        config.set("cluster-secret", "of the test").expect("valid").set("requirepass", "").expect("valid");
+        config.check().expect(name);
     }
 }
 
@@ -177,7 +179,7 @@ const SUITE_NAMES: &str = "\
     shutdown-on-sigterm shutdown-timeout slave-announce-ip slave-announce-port slave-ignore-maxmemory \
     slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data slowlog-log-slower-than \
     slowlog-max-len stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries \
-    tcp-keepalive timeout tls-auth-clients tls-client-key-file-pass tls-cluster tls-key-file-pass \
+    tcp-keepalive timeout tls-auth-clients tls-client-key-file-pass tls-key-file-pass \
     tls-replication tracking-table-max-keys zset-max-listpack-entries zset-max-listpack-value \
     zset-max-ziplist-entries zset-max-ziplist-value cluster-announce-client-port \
     cluster-announce-client-tls-port cluster-config-save-behavior cluster-databases \

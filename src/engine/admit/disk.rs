@@ -133,7 +133,7 @@ fn failure(state: &State) -> Option<CmdError> {
     if state.log.is_failing() {
         return state.log.refusal().map(CmdError::with);
     }
-    state.snapshots.refuse_writes(&state.config).then_some(error::UNSAVED)
+    state.cannot_save().then_some(error::UNSAVED)
 }
 
 /// Saves the next slice of the old values of a command's keys for a running snapshot. Returns the delay before the next

@@ -21,7 +21,9 @@ pub(crate) fn visit_keys(
     let writes = command.flags.has(flag::WRITE) && !command.flags.has(flag::SCRIPT);
     spec::visit(command, args, &mut |at, usage| {
         let access = if !writes || usage.contains(&Usage::RO) && !command.is(Fact::ChangesReadKeys) {
-            Access::Read
+            if command.may_change() || command.is(Fact::Watches) { Access::Source } else { Access::Read }
+        } else if only_deletes(command) {
+            Access::Delete
         } else if (command.inspect.replaces)(args) {
             Access::Replace
         } else {
@@ -34,6 +36,11 @@ pub(crate) fn visit_keys(
     if let Some((other, key)) = other_database(command, args) {
         visit(other, key, Access::Update);
     }
+}
+
+/// Whether a command deletes its keys whatever they hold, and returns nothing of them.
+pub(super) fn only_deletes(command: &Command) -> bool {
+    command.keys == spec::DELETE_ALL
 }
 
 /// Whether a Redis that runs this request changes its one key just as Shoal has.

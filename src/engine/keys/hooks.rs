@@ -24,6 +24,11 @@ impl Keys<'_> {
             if self.need_fetches(self.db, command, args, &mut client.request.fetches) {
                 return Some(Flow::Reserved);
             }
+            if let Some(query) = (command.inspect.lists)(self.state, client, args)
+                && client.request.fetches.need_listing(&self.state.warm, query)
+            {
+                return Some(Flow::Reserved);
+            }
         }
         if let Caller::Peer(peer) = &client.caller {
             if let Some(cover) = peer.cover {
@@ -57,11 +62,7 @@ impl Keys<'_> {
                 self.continue_run(command, args);
             }
         }
-        if self.state.warm.is_on() {
-            self.load_all(command, args, &mut client.request.fetches)
-        } else {
-            Ok(())
-        }
+        if self.state.warm.is_on() { self.load_all(command, args, &mut client.request) } else { Ok(()) }
     }
 
     #[inline(always)]

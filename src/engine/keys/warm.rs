@@ -4,7 +4,8 @@
 //! of its commands then finds the values in place, and the keys whose changes it announces become pending writes.
 
 use super::Keys;
-use super::access::{is_repeatable, visit_keys};
+use super::access::{is_repeatable, only_deletes, visit_keys};
+use crate::engine::client::InFlight;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
@@ -137,8 +138,9 @@ impl Keys<'_> {
         &mut self,
         command: &Command,
         args: Args,
-        fetches: &mut Fetches,
+        request: &mut InFlight,
     ) -> Result<(), Refusal> {
+        let (in_script, fetches) = (request.in_script, &mut request.fetches);
         if command.flags.has(flag::SCRIPT) {
             return self.admit_all(self.db, command, args, fetches);
         }
@@ -148,6 +150,7 @@ impl Keys<'_> {
         }
         let mut result = Ok(());
         visit_keys(self.db, command, args, |db, key, access| {
+            let access = if in_script && access == Access::Read { Access::Source } else { access };
             result = result.and_then(|()| self.load(db, key, access, fetches));
         });
         result
@@ -184,7 +187,7 @@ impl Keys<'_> {
     ) -> Result<(), Refusal> {
         let Some(at) = self.warm_at(db, key) else { return Ok(()) };
         // Reads are never stopped, and so need not allocate to remember the answer.
-        let stops = if access == Access::Read { self.state.warm.write_stops() } else { self.write_stops() };
+        let stops = if access.writes() { self.write_stops() } else { self.state.warm.write_stops() };
         // A refused request must store nothing. The check is repeated below, as a blocking fetch may fail only then.
         self.held[at].1.admit(self.state, (db, key), access, fetches, stops)?;
         let partition = &mut *self.held[at].1;
@@ -196,7 +199,7 @@ impl Keys<'_> {
                 self.rare().ready.push((db, key.into()));
             }
         }
-        if access != Access::Read {
+        if access.writes() {
             let written = &mut self.rare().written;
             written.has_fetched = is_fetched;
             if fetches.failure(db, key).is_some() {
@@ -250,10 +253,11 @@ impl Keys<'_> {
         if let Some(at) = self.warm_at(db, key)
             && self.peek(key).is_none()
         {
-            // A server of an earlier list may have it.
-            let has_moved = self.held[at].1.notes(self.state, db).has_moved();
+            // A server of an earlier list may have it, or one that has missed a deletion or a flush.
+            let notes = self.held[at].1.notes(self.state, db);
+            let is_unasked = notes.has_moved() || notes.supersedes(key) || !notes.abandoned.is_empty();
             let written = &self.rare().written;
-            if has_moved || !written.has_fetched || written.unfetched.contains(&(db, key.into())) {
+            if is_unasked || !written.has_fetched || written.unfetched.contains(&(db, key.into())) {
                 self.note_written(key, Touch::Replaced);
             }
         }
@@ -307,9 +311,15 @@ impl Keys<'_> {
                 Touch::Edited | Touch::Changed | Touch::Replaced => Change::Whole,
             };
             let is_write = writes || touch == Touch::Replaced;
-            // A client waits for a slow server only once.
-            let promise = (is_write && !has_failed && notes.plan.phase == Phase::Warm).then(Promise::default);
+            // A pop may delete its key too, but an error would cost its client the element.
+            let is_deletion = weight.is_none() && request.is_none_or(|(command, _)| only_deletes(command));
+            let mut promise = (is_write && notes.plan.phase == Phase::Warm)
+                .then(|| if is_deletion { Promise::of_deletion(state) } else { Promise::default() });
             let receipt = promise.as_ref().map(Promise::receipt);
+            // A client waits for a slow server only once.
+            if let Some(promise) = promise.take_if(|_| has_failed) {
+                promise.fail();
+            }
             partition.add_pending(state, db, key, change, promise);
             let rare = self.rare();
             rare.has_pending_write |= is_write;
@@ -346,7 +356,7 @@ impl Keys<'_> {
             if plan.has_moved {
                 state.warm.plans.forget(db);
             }
-            let promise = Promise::default();
+            let promise = Promise::of_deletion(state);
             self.rare().has_pending_write = true;
             self.rare().waits.add_receipt(promise.receipt());
             let flush = Arc::new(Flush {

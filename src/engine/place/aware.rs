@@ -179,7 +179,7 @@ pub(super) fn is_for_share(state: &State, client: &Client, command: &Command, ar
     // whole cluster must stay one, even if it continues on a recognised connection.
     let is_for_share = command.spread != Spread::Cursor
         || scan::cursor(&args[1])
-            .is_ok_and(|cursor| cursor == 0 || cursor & !scan::POSITION == share_mark(state));
+            .is_ok_and(|cursor| cursor == 0 || share_marks(state).contains(&(cursor & !scan::POSITION)));
     if is_for_share && !client.shared.has_flag(client_flag::ASKED_FOR_SLOTS) {
         warn_of_guess(state, &client.shared, command);
     }
@@ -202,10 +202,13 @@ fn warn_of_guess(state: &State, client: &ClientShared, command: &Command) {
 
 /// The upper bits of a cursor over this node's share. They change when the share does, and a scan of the whole cluster
 /// treats them as outdated. So a scan that cannot continue over the same share restarts over all keys.
-pub(crate) fn share_mark(state: &State) -> u64 {
+///
+/// The first mark is for the node's own keys, and the second for those of upstream servers.
+pub(crate) fn share_marks(state: &State) -> [u64; 2] {
     let moves = state.keyspace.moves(0);
     let led: Vec<u8> = (0..=u8::MAX).filter(|partition| state.cluster.leads(*partition)).collect();
-    scan::other_mark(moves, xxh3_64_with_seed(&led, moves))
+    let hash = xxh3_64_with_seed(&led, moves);
+    [hash, hash ^ 1].map(|hash| scan::other_mark(moves, hash))
 }
 
 /// The number of this node's connections that are recognised.

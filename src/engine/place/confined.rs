@@ -53,7 +53,7 @@ fn uses_only_declared_keys(state: &State, call: &[Argument]) -> bool {
         call.iter().map(|argument| if let Argument::Text(text) = argument { *text } else { &b""[..] });
     let words = OwnedArgs::from_iter(words);
     let args = words.as_args();
-    if call.is_empty() || !matches!(rename::resolve(&state.config, args), Ok(None)) {
+    if call.is_empty() || !matches!(rename::resolve(state, args), Ok(None)) {
         return false;
     }
     let Some(command) = table::find_any_count(args).map(|row| row.command) else { return false };

@@ -338,6 +338,9 @@ fn is_passed(
             if is_concerned && (is_queued || !command.is(Fact::Selects)) {
                 return refuse("it concerns another database");
             }
+            if let Some((_, db)) = named.iter().find(|(_, db)| state.upstreams.is_undeclared(*db)) {
+                return Err(undeclared(*db));
+            }
         }
     }
     if command.is(Fact::Foreign) {
@@ -350,10 +353,15 @@ fn is_passed(
         };
     }
     if !is_proxied {
-        if command.may_change() && !command.keys.is_empty() {
-            state.upstreams.note_own_write(client.db);
-        }
-        return Ok(false);
+        let uses_keys = || {
+            command.is_about_present_database() || command.is(Fact::Flushes) || command.group == Group::Search
+        };
+        let db = client.present_db();
+        return if state.upstreams.is_undeclared(db) && uses_keys() {
+            Err(undeclared(db))
+        } else {
+            Ok(false)
+        };
     }
     if command.keys.iter().any(|spec| spec.usage != spec::NO_KEY) {
         let is_open =
@@ -363,7 +371,7 @@ fn is_passed(
         } else if !client.is_free() && is_open() {
             let text = "NOPERM in proxy mode, scripts and SORT's patterns need a user with all permissions";
             Err(CmdError::new(text))
-        } else if command.is(Fact::CallsFunction) && rename::concerns_scripts(&state.config) {
+        } else if command.is(Fact::CallsFunction) && rename::concerns_scripts(state) {
             refuse("the servers' functions would not obey rename-command")
         } else if let InProxy::Refused(why) = command.in_proxy {
             refuse(why)
@@ -383,7 +391,7 @@ fn is_passed(
         _ if is_queued => refuse("a transaction can only have commands on keys"),
         InProxy::Subscribes(_) | InProxy::CountsSubscribers => Ok(is_before_redis(state, client)),
         // The servers then get scripts only with a guard, and know them by other digests.
-        _ if command.is(Fact::KeepsScripts) && rename::concerns_scripts(&state.config) => Ok(false),
+        _ if command.is(Fact::KeepsScripts) && rename::concerns_scripts(state) => Ok(false),
         InProxy::Passed => Ok(true),
         InProxy::PassedToRedis if is_before_redis(state, client) => Ok(true),
         InProxy::PassedToRedis => refuse("the servers have no such setting"),
@@ -398,6 +406,36 @@ fn is_passed(
         }
         _ => Ok(false),
     }
+}
+
+/// Fails if a script, which runs on this node's own keys, would use a database that a proxy does not keep.
+#[inline]
+pub(in crate::engine) fn admit_scripted(
+    state: &State,
+    db: usize,
+    command: &Command,
+    args: Args,
+) -> Result<(), CmdError> {
+    if !state.upstreams.is_on() {
+        return Ok(());
+    }
+    let named = match command.databases {
+        Databases::None | Databases::All => Default::default(),
+        Databases::At(_) | Databases::Behind(..) => command.named_databases(args, state.keyspace.databases()),
+    };
+    if named.iter().any(|(_, db)| state.upstreams.is_proxied(*db)) {
+        return Err(refusal(command, "this script runs on the node's own keys"));
+    }
+    let mut used = named.iter().map(|(_, db)| *db).chain(command.is_about_present_database().then_some(db));
+    used.find(|db| state.upstreams.is_undeclared(*db)).map_or(Ok(()), |db| Err(undeclared(db)))
+}
+
+/// The error for a database that a proxy would keep in its own memory, where other proxies do not see it and a restart loses it.
+#[cold]
+pub(crate) fn undeclared(db: usize) -> CmdError {
+    CmdError::with(format!(
+        "ERR database {db} has no upstream servers. To keep it in the proxy's own memory, declare a cache with db={db} upstream=none"
+    ))
 }
 
 /// Whether a request names a database, even one that this node lacks.

@@ -28,7 +28,7 @@ use crate::memory::{self, Copies};
 use crate::state::State;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
-use crate::state::clients::{ClientShared, Mail, Unblock};
+use crate::state::clients::{ClientShared, Mail, Unblock, client_flag};
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
@@ -526,6 +526,7 @@ pub fn end(state: &State, client: &mut Client) {
             client.stopwatch.restart();
         }
         *client.shared.waiter.lock() = None;
+        client.shared.set_flag(client_flag::PROCEEDS, false);
         count(state, client, -1);
     }
 }

@@ -242,6 +242,8 @@ impl Run<'_, '_, '_> {
         if admit::stale::applies(self.cx.state, self.cx.client) && !command.flags.has(flag::STALE) {
             return Err("ERR Can not execute the command on a stale replica".into());
         }
+        crate::engine::place::upstream::admit_scripted(self.cx.state, self.cx.client.db, command, args)
+            .map_err(|error| String::from_utf8_lossy(error.text()).into_owned())?;
         if self.one_slot {
             self.stay_in_slot(row, args)?;
         }
@@ -274,7 +276,7 @@ impl Run<'_, '_, '_> {
         if self.cx.keys.has_strayed() {
             return Err(GIVEN_UP.into());
         }
-        let Ok(own) = rename::resolve(&self.cx.state.config, args) else {
+        let Ok(own) = rename::resolve(self.cx.state, args) else {
             return Err("ERR Unknown command called from script".into());
         };
         let args = own.as_ref().map_or(args, OwnedArgs::as_args);

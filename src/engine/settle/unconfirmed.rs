@@ -27,7 +27,6 @@ use bytes::Bytes;
 use shoal_protocol::resp::{Args, Limits, Mark, Output, OwnedArgs, Proto, RequestParser};
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 /// For how many replies a connection keeps room between two batches.
 const MAX_KEPT_ENTRIES: usize = 4;
@@ -132,12 +131,11 @@ impl Before {
         if let Some(transaction) = self.transaction.take() {
             return self.ran_transaction(context, &transaction);
         }
-        let config = &context.state.config;
-        let own =
-            if config.renamed().is_empty() { None } else { rename::resolve(config, args).ok().flatten() };
-        let ran = || table::by_number(context.client.shared.command.load(Ordering::Relaxed));
-        let command = row.filter(|_| own.is_none()).unwrap_or_else(ran).command;
+        let own = rename::resolve_for(context.state, &context.client.caller, args).ok().flatten();
         let args = own.as_ref().map_or(args, OwnedArgs::as_args);
+        // The client's last command would not do: a request may take locks in several slices before its command begins.
+        let row = row.filter(|_| own.is_none()).or_else(|| table::find(args).ok());
+        let Some(command) = row.map(|row| row.command) else { return self.end(context) };
         let is_script = command.flags.has(flag::SCRIPT);
         let is_silent = context.out.len() == self.output_len;
         if !only_reads(command) && (!is_script || self.has_changed(context)) {
@@ -250,7 +248,7 @@ impl Before {
 /// Whether a request is EXEC, by whatever name.
 fn is_exec(context: &RequestContext, args: Args) -> bool {
     let name = args.first(args.len().min(1));
-    rename::resolve_for(&context.state.config, &context.client.caller, name).is_ok_and(|own| {
+    rename::resolve_for(context.state, &context.client.caller, name).is_ok_and(|own| {
         let row = table::find_any_count(own.as_ref().map_or(name, OwnedArgs::as_args));
         row.is_some_and(|row| row.command.flags.has(flag::EXEC))
     })

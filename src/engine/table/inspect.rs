@@ -10,6 +10,7 @@ use crate::engine::place::rounds;
 use crate::engine::run::ahead::evaluating::Paths;
 use crate::engine::run::walk;
 use crate::state::State;
+use crate::state::warm::listing::Query;
 use crate::store::entry::Entry;
 use crate::store::partial::{Extent, Part, Selection};
 use crate::store::types::stream::Stream;
@@ -53,6 +54,8 @@ pub(crate) struct Inspect {
     pub(crate) counts: fn(Args) -> bool,
     /// Whether a request stores strings without needing what was there, not even for its reply.
     pub(crate) replaces: fn(Args) -> bool,
+    /// What the upstream servers of warm mode have to list before a request runs.
+    pub(crate) lists: fn(&State, &Client, Args) -> Option<Query>,
     /// The expiry that a request gives to its keys or fields.
     pub(crate) expiry: Option<fn(Args<'_>) -> Option<Expiry<'_>>>,
     /// Whether a request may set tags.
@@ -147,6 +150,7 @@ impl Inspect {
         is_conditional: |_| false,
         counts: |_| false,
         replaces: |_| false,
+        lists: |_, _, _| None,
         expiry: None,
         has_tags: |_| false,
         is_secret: |_, _| false,

@@ -19,6 +19,7 @@ before anything is written. A key of a file REPLACES the key of that name in the
   --keep-existing         leave the keys and function libraries that the target has as they are
   --skip-unknown-types    leave out values of modules and arrays, and name them. The default is the target's
                           directive of that name
+  --allow-eviction        restore into a database that evicts keys, although the files' source did not
   --partial               restore what the members' files have, although they lack partitions
   --timeout SECONDS       how long to wait for a reply, and for a target that is away or fails over (30)
   --cacert FILE           trust these authorities, whatever the server's name, and not those of the system
@@ -38,6 +39,7 @@ pub(super) struct Options {
     /// `None` leaves it to the target.
     pub(super) skips_unknown: Option<bool>,
     pub(super) is_partial: bool,
+    pub(super) allows_eviction: bool,
 }
 
 impl Options {
@@ -46,11 +48,13 @@ impl Options {
         let (mut args, mut connecting) = (args.into_iter().peekable(), Connecting::default());
         let (mut files, mut keeps_existing, mut skips_unknown, mut is_partial) =
             (Vec::new(), false, None, false);
+        let mut allows_eviction = false;
         let switch = |word: &[u8]| parse_yes_no(word);
         while let Some(arg) = args.next() {
             match &*arg.to_string_lossy() {
                 "-h" | "--help" => return Ok(None),
                 "--keep-existing" => keeps_existing = true,
+                "--allow-eviction" => allows_eviction = true,
                 "--partial" => is_partial = true,
                 // Like the directive, it may be followed by yes or no.
                 "--skip-unknown-types" => {
@@ -79,6 +83,6 @@ impl Options {
                 "TARGET names a database, but each key goes to the one that it has in its file".into()
             );
         };
-        Ok(Some(Options { files, target, keeps_existing, skips_unknown, is_partial }))
+        Ok(Some(Options { files, target, keeps_existing, skips_unknown, is_partial, allows_eviction }))
     }
 }

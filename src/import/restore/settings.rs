@@ -8,6 +8,7 @@ use crate::client::shown;
 use crate::config::allowance::{self, Allowance};
 use crate::config::cache::{Cache, Caches};
 use crate::config::{id, passwords};
+use crate::import::eviction::{self, Evictable};
 use crate::ordered::ColdSort;
 use crate::persistence::outline::Outline;
 use crate::text::error_code::ErrorCode;
@@ -39,6 +40,29 @@ pub(super) async fn check(target: &mut Target, shares: &[Share]) -> Result<(), S
         }
         _ => Ok(()),
     }
+}
+
+/// Fails if the target would evict keys of the `shares` that their source would have kept, unless it allows that.
+pub(super) async fn check_eviction(target: &mut Target, shares: &[Share]) -> Result<(), String> {
+    if target.directive(id::IMPORT_ALLOW_EVICTION.name()).await?.is_some_and(|value| value == "yes") {
+        return Ok(());
+    }
+    let usual = target.policy().await?;
+    let own = Caches::parse(&target.directive(id::CACHE.name()).await?.unwrap_or_default())?;
+    for share in shares {
+        for (db, _) in share.memory().filter(|(_, bytes)| *bytes > 0) {
+            let saved = share.file.caches.iter().find(|cache| cache.db == db);
+            // A cache that the target lacks will be defined as in the file.
+            let defined = own.iter().find(|cache| cache.db == db);
+            let policy = defined.or(saved).and_then(|cache| cache.policy).unwrap_or(&usual);
+            let former = saved.and_then(|cache| cache.policy).unwrap_or(&share.file.policy);
+            if Evictable::under(policy) > Evictable::under(former) {
+                let name = defined.map(|cache| cache.name.as_str());
+                return Err(format!("{} or --allow-eviction", eviction::refusal(db, name, policy)));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Gives the target the settings and libraries of the `shares`, as far as it has none of its own.

@@ -42,6 +42,8 @@ pub(super) struct Snapshot {
     /// The value of that directive.
     pub(super) sharded: Option<String>,
     pub(super) caches: Caches,
+    /// Its `maxmemory-policy`; empty if it does not say.
+    pub(super) policy: String,
     pub(super) libraries: Vec<Vec<u8>>,
     /// Its search indexes and aliases, and what is left out of them.
     pub(super) indexes: Vec<Definition>,
@@ -82,6 +84,7 @@ impl Snapshot {
             sharding: Unsharded::default(),
             sharded: None,
             caches: Caches::default(),
+            policy: String::new(),
             libraries: Vec::new(),
             indexes: Vec::new(),
             warnings: Vec::new(),
@@ -141,6 +144,7 @@ impl Snapshot {
     fn note_field(&mut self, name: &[u8], value: &[u8]) -> Result<(), String> {
         match name {
             b"ctime" => self.made_s = parse_u64(value).unwrap_or(0),
+            settings::POLICY_FIELD => self.policy = String::from_utf8_lossy(value).into(),
             restored::FIELD => {
                 let description = Description::read(value)?;
                 self.sharding = description.sharding;

@@ -1,7 +1,7 @@
 //! A connection to the node or cluster that is filled, which outlasts failovers and lost connections.
 
 use crate::client::deployment::Deployment;
-use crate::client::{Address, Client, ClientError, Endpoint, mentions, shown};
+use crate::client::{Address, Client, ClientError, Endpoint, Info, mentions, shown};
 use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Reply, parse_u64};
 use std::collections::BTreeMap;
@@ -59,6 +59,12 @@ impl Target {
     /// The value of a directive that is a number.
     pub(super) async fn number(&mut self, name: &str) -> Result<Option<usize>, String> {
         Ok(self.directive(name).await?.and_then(|value| value.parse().ok()))
+    }
+
+    /// Its `maxmemory-policy`, which INFO tells even if CONFIG is disabled; empty if it does not.
+    pub(super) async fn policy(&mut self) -> Result<String, String> {
+        let Reply::Bulk(text) = self.call(&[b"INFO", b"memory"]).await? else { return Ok(String::new()) };
+        Ok(Info(String::from_utf8_lossy(&text).into()).field("maxmemory_policy").unwrap_or_default().into())
     }
 
     /// How many keys each node has evicted, by the id of its process.

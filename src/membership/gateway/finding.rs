@@ -4,7 +4,8 @@
 use super::super::sponsoring::{Grant, Wanted};
 use super::super::{Failure, Membership, decode, encode, identity, kind};
 use crate::cluster::joining::Prepared;
-use crate::cluster::link::{Identity, Sender};
+use crate::cluster::link::{Identity, Sender, Tls};
+use crate::state::cluster::protection::requires_certificates;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, Purpose};
 use futures_util::StreamExt;
@@ -57,8 +58,10 @@ impl Membership {
 
     /// Takes the map from the first of the `seeds` that has one.
     async fn follow_any(self: &Rc<Self>, seeds: &[String]) -> Result<(), Failure> {
+        // An empty node that is asked founds a cluster, and then the members of its former one could not call it back (`wiped.rs`).
+        let may_be_alone = seeds.len() == 1 && self.state.cluster.map().members.len() <= 1;
         let ask = async |seed: &String| {
-            self.ask_seed(seed).await.map_err(|why| format!("cannot join by {seed}: {why}"))
+            self.ask_seed(seed, may_be_alone).await.map_err(|why| format!("cannot join by {seed}: {why}"))
         };
         let (mut asked, mut failures) = (FuturesUnordered::from_iter(seeds.iter().map(ask)), Vec::new());
         while let Some(found) = asked.next().await {
@@ -91,31 +94,63 @@ impl Membership {
         Ok(())
     }
 
-    /// Asks as a node without a cluster, which any cluster with the right secret admits.
-    async fn ask_seed(&self, seed: &str) -> Result<Found, Failure> {
+    /// Asks as a node without a cluster, which any cluster with the right secret admits. If the seed `may_be_alone`, it is asked
+    /// even if it has no cluster.
+    async fn ask_seed(&self, seed: &str, may_be_alone: bool) -> Result<Found, Failure> {
         let (address, hint) = self.find(seed).await?;
-        let Identity { node, incarnation, password, tls, .. } =
+        // The members may have given up TLS since this gateway began to follow them.
+        let mut tls = self.state.cluster.tls().filter(|_| requires_certificates(&self.state.config));
+        loop {
+            let asked = self.ask_at(&address, tls, may_be_alone).await;
+            match asked.map_err(|why| format!("{address}: {why}{hint}"))? {
+                Some(found) => return Ok(found),
+                None => tls = self.state.cluster.tls(),
+            }
+        }
+    }
+
+    /// `None` if the member has to be asked again, with TLS.
+    async fn ask_at(
+        &self,
+        address: &str,
+        tls: Option<Tls>,
+        may_be_alone: bool,
+    ) -> Result<Option<Found>, Failure> {
+        let Identity { node, incarnation, password, .. } =
             transport::identity(&self.state).ok_or("this gateway has no identity")?;
         let me = Identity { password, tls, ..identity(node, incarnation, (0, 0)) };
         let asking = async {
-            let link = transport::connect(&self.state, &address, None, Purpose::Control, &me).await?;
+            let link = transport::connect(&self.state, address, None, Purpose::Control, &me).await?;
+            if link.peer().cluster == 0 && !may_be_alone {
+                return Err("it has no cluster yet, and this gateway expects one of several nodes. To use that node alone, \
+                            start the gateway again with no other address in `join`"
+                    .into());
+            }
             let sender = link.sender();
             tokio::select! {
                 biased;
-                found = self.ask_over(&sender) => found,
+                found = self.ask_over(&sender, me.tls.is_some()) => found,
                 end = link.run(|_, _| {}) => Err(end.to_string().into()),
             }
         };
-        let found = timeout(ANSWER_TIMEOUT, asking).await.unwrap_or_else(|_| Err("no answer in time".into()));
-        found.map_err(|why| format!("{address}: {why}{hint}").into())
+        timeout(ANSWER_TIMEOUT, asking).await.unwrap_or_else(|_| Err("no answer in time".into()))
     }
 
-    async fn ask_over(&self, link: &Sender) -> Result<Found, Failure> {
+    async fn ask_over(&self, link: &Sender, is_encrypted: bool) -> Result<Option<Found>, Failure> {
+        // The map has the digests of passwords, so this comes first. Earlier releases refuse the question.
+        if !is_encrypted
+            && link.request(kind::WANTS_TLS, &[]).await.is_ok_and(|answer| decode(&answer).unwrap_or(false))
+        {
+            self.state.follow_tls(true);
+            if self.state.cluster.tls().is_some() {
+                return Ok(None);
+            }
+        }
         let Prepared::Cluster(name, key) = decode(&link.request(kind::PREPARE, &[]).await?)? else {
             return Err("it has no cluster yet, as is usual while new nodes start together".into());
         };
         let asked_ns = self.now_ns();
         let grant = decode(&link.request(kind::SPONSOR, &encode(&Wanted::default())?).await?)?;
-        Ok(Found { cluster: (name, key), grant, asked_ns })
+        Ok(Some(Found { cluster: (name, key), grant, asked_ns }))
     }
 }

@@ -8,7 +8,6 @@ use super::{known, redis};
 use crate::config::{Config, id};
 use crate::ordered::ColdSort;
 use crate::persistence::start;
-use crate::state::snapshots::has_rules;
 use crate::store::rdb::file::{FileReader, Item};
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -37,11 +36,12 @@ enum Standing {
     Untold,
 }
 
-/// Whether there is a log that the node may start from.
-pub(in crate::persistence) fn may_be_log(config: &Config) -> bool {
+/// Whether there is a log that a node may start from, which `is_logged` from now on or not.
+pub(in crate::persistence) fn may_be_log(config: &Config, is_logged: bool) -> bool {
     // A node without any persistence leaves the files of others alone.
-    config.flag(id::APPENDONLY)
-        || (has_rules(config) || start::path(config).exists()) && known::path(&Directory::of(config)).exists()
+    is_logged
+        || (config.wants_snapshots(false) || start::path(config).exists())
+            && known::path(&Directory::of(config)).exists()
 }
 
 /// Chooses for a node that `is_member` of a cluster or not. It is an error if only the operator can.
@@ -56,11 +56,12 @@ pub(in crate::persistence) fn foresee(config: &Config, is_member: bool) -> Resul
 
 fn decide(config: &Config, is_member: bool, is_free: fn(&Directory) -> bool) -> Result<Newest, String> {
     let (directory, path) = (Directory::of(config), start::path(config));
-    let (is_logged, snapshot) = (config.flag(id::APPENDONLY), path.display());
+    let (is_logged, snapshot) = (config.wants_log(start::is_clustered(config, is_member)), path.display());
     let failed =
         |error| format!("cannot tell whether {snapshot} or the log in {directory} is newer: {error}");
-    if !may_be_log(config) || !directory.has_log().map_err(failed)? {
-        return if is_logged {
+    if !may_be_log(config, is_logged) || !directory.has_log().map_err(failed)? {
+        // Redis loads its own log only with `appendonly`.
+        return if config.flag(id::APPENDONLY) {
             beside_redis(&directory, config).map_err(failed)
         } else {
             Ok(Newest::Snapshot)

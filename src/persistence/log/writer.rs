@@ -92,7 +92,7 @@ struct Rewrite<'scope> {
     thread: ScopedJoinHandle<'scope, io::Result<()>>,
 }
 
-/// Writes the log whenever `appendonly` is set, until it is [closed](Log::close).
+/// Writes the log whenever the node [wants](State::wants_log) one, until it is [closed](Log::close).
 pub(crate) fn run(state: &State) {
     let log = &*state.log;
     loop {
@@ -152,7 +152,7 @@ impl Writer<'_, '_> {
 
     /// Does what is to be done, and waits for more; false at the end.
     fn turn(&mut self) -> bool {
-        let is_wanted = self.state.config.flag(id::APPENDONLY);
+        let is_wanted = self.state.wants_log();
         // Before the records are taken, so that its cut is among them.
         let has_rewritten = self.rewrite.as_ref().is_some_and(|rewrite| rewrite.thread.is_finished());
         self.end_sync(self.syncing.as_ref().is_some_and(|it| self.end - it.end >= MAX_BYTES_DURING_SYNC));
@@ -191,9 +191,9 @@ impl Writer<'_, '_> {
             self.turn_off();
         }
         if !is_wanted && !self.is_rewrite_asked {
-            // `appendonly` may have been set for a moment only, or again by now.
+            // It may have been wanted for a moment only, or again by now.
             let mut status = self.log.status.lock();
-            status.is_scheduled = self.state.config.flag(id::APPENDONLY);
+            status.is_scheduled = self.state.wants_log();
         }
         if self.rewrite.is_none()
             && !self.is_at_cut
@@ -240,7 +240,7 @@ impl Writer<'_, '_> {
         crate::memory::report();
         let limit = if self.rewrite.is_some() { POLL_INTERVAL } else { 5 * POLL_INTERVAL };
         // If it was turned on again during this turn, the call for that is used up, and no other one will come.
-        let is_wanted = self.state.config.flag(id::APPENDONLY);
+        let is_wanted = self.state.wants_log();
         self.log.rest((is_wanted || self.rewrite.is_some()).then_some(limit), true);
     }
 
@@ -505,7 +505,7 @@ impl Writer<'_, '_> {
     }
 
     fn note_rewritten(&mut self, outcome: io::Result<()>) {
-        let is_needed = self.manifest.is_none() && self.state.config.flag(id::APPENDONLY);
+        let is_needed = self.manifest.is_none() && self.state.wants_log();
         match &outcome {
             Ok(()) => tracing::info!("Background AOF rewrite finished successfully"),
             Err(error) if is_needed => self.fail(error),

@@ -34,6 +34,8 @@ pub(super) struct Promotion {
     pub(super) refusing: VecSet<NodeId>,
     /// Hint holders that [are gone](hint_holders::is_gone).
     pub(super) gone: VecSet<NodeId>,
+    /// How long the other hint holders are waited for: as long as the leader would wait for a node's copies.
+    pub(super) patience_ns: u64,
     /// The token of `Cluster::rely_on_keepers`, held so that the hint holders are not replaced during the promotion.
     pub(super) relying: Option<Arc<()>>,
 }
@@ -56,6 +58,7 @@ impl Promotion {
             answers: VecMap::new(),
             refusing: VecSet::new(),
             gone: VecSet::new(),
+            patience_ns: CUT_OFF_TIMEOUT_NS,
             relying: None,
         }
     }
@@ -74,8 +77,7 @@ impl Promotion {
         // entry could be missed only because other hint holders are lost too.
         let may_be_split = hint_holders::may_lack(&self.hint_holders, &may_answer);
         let is_awaited = |node: &NodeId| may_be_split || !self.refusing.contains(node);
-        // A hint holder is waited for as long as the leader would wait for a node's copies.
-        now_ns - self.since_ns < CUT_OFF_TIMEOUT_NS
+        now_ns - self.since_ns < self.patience_ns
             && may_answer.iter().any(is_awaited)
             && hint_holders::may_lack(&self.hint_holders, &unheard)
     }
@@ -102,6 +104,8 @@ impl Reconciler {
         let (gone, members): (Vec<NodeId>, Vec<NodeId>) =
             others.partition(|node| hint_holders::is_gone(map, **node));
         promotion.gone = gone.into_iter().collect();
+        promotion.patience_ns =
+            CUT_OFF_TIMEOUT_NS.max(state.absence_timeout_s().saturating_mul(1_000_000_000));
         for node in assignment.replicas().iter().chain(&members) {
             promotion.answers.entry(*node).or_insert_with(|| {
                 let question = Question { partition: number, epoch, last: promotion.last };

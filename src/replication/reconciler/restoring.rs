@@ -6,14 +6,13 @@
 //! promotion, which makes the copies equal.
 //!
 //! So a node keeps all copies that it has loaded, at least until their primaries have a live one (`keeping.rs`). A copy that has fallen
-//! behind in memory competes like a snapshot. If only a node's files have the best copy, it is asked to load that (`persistence/spare.rs`).
+//! behind in memory competes like a snapshot.
 
 use super::Reconciler;
 use super::inventory::{Copy, Inventory};
 use crate::cluster::homes::Homes;
 use crate::cluster::metadata::{Assignment, Change, Metadata, NodeId};
-use crate::cluster::saved::{Saved, Survey};
-use crate::cluster::{disks, returning};
+use crate::cluster::{disks, logged, returning};
 use crate::config::cache::POLICIES;
 use crate::config::id;
 use crate::ordered::{VecMap, VecSet};
@@ -43,12 +42,12 @@ pub(super) struct Restoring {
     /// When the last request to each node ended; `None` while one is in flight.
     asked: VecMap<NodeId, Option<u64>>,
     to_ask: Vec<NodeId>,
-    /// The partitions of which each node's files have a better copy than any that is known to be loaded.
-    wanted: VecMap<NodeId, PartitionSet>,
     /// The homes of the partitions. A home may have kept an outdated copy in memory.
     homes: Homes,
     /// How long a partition of which no copy has been found waits for a home that does not answer.
     home_patience_ns: u64,
+    /// See [`State::absence_timeout_s`].
+    absence_timeout_s: u64,
     /// The partitions whose copies here have been out of sync since they were loaded.
     pub(super) out_of_sync: PartitionSet,
     /// Nodes that refuse connections.
@@ -58,8 +57,8 @@ pub(super) struct Restoring {
 
 /// What to do about a partition.
 enum Remedy {
-    /// Wait for these nodes. The flag says whether the node's snapshots have a better copy.
-    Wait(Vec<(NodeId, bool)>),
+    /// Wait for these nodes.
+    Wait(Vec<NodeId>),
     /// Hand over to a better copy, or drop the replicas that did not come back.
     Propose(Vec<Change>),
     /// Use this node's copy, as there is no better one.
@@ -84,19 +83,12 @@ impl Restoring {
 
     /// How much longer `node` is waited for by a partition that began to wait at `since_ns`.
     fn left_ns(&self, map: &Metadata, node: NodeId, since_ns: u64, now_ns: u64) -> u64 {
-        returning::patience_for_ns(map, node, self.refusing.contains(&node)).saturating_sub(now_ns - since_ns)
+        returning::patience_for_ns(map, node, self.refusing.contains(&node), self.absence_timeout_s)
+            .saturating_sub(now_ns - since_ns)
     }
 
-    /// Decides what to do next about partition `number`, from the inventories so far and the members' `files`.
-    fn step(
-        &self,
-        map: &Metadata,
-        files: &Survey,
-        me: NodeId,
-        number: u8,
-        replication: &Replication,
-        now_ns: u64,
-    ) -> Remedy {
+    /// Decides what to do next about partition `number`, from the inventories so far.
+    fn step(&self, map: &Metadata, me: NodeId, number: u8, replication: &Replication, now_ns: u64) -> Remedy {
         let assignment = &map.partitions[usize::from(number)];
         let epoch = assignment.epoch;
         let replicas = assignment.replicas();
@@ -117,29 +109,24 @@ impl Restoring {
         if let Some((_, better)) = best(replicas) {
             return Remedy::Propose(hand_over(number, assignment, better));
         }
+        // Copies are ranked by their last entries, so new ones must come after those of a lost history of the metadata.
+        if let Some(last) = local_last.filter(|last| last.epoch >= epoch) {
+            return Remedy::Propose(vec![Change::RaiseEpoch { partition: number, epoch, above: last.epoch }]);
+        }
         // Otherwise wait for every member that may have a better copy than the best one found so far.
         let others = map.members.values().filter(|other| other.id != me && !other.witness);
         let others: Vec<NodeId> = others.map(|other| other.id).collect();
         let elsewhere = best(&others);
         let found = elsewhere.map(|(last, _)| last).or(local_last);
-        // Ignore a down node's snapshot from before the partition last began empty: it was waited for back then.
-        let has_saved_better = |node: &NodeId| {
-            let last = files.get(*node).and_then(|saved| saved.last(number));
-            last.filter(|(epoch, _)| map.is_up(*node) || *epoch >= assignment.empty_since)
-                > found.map(Into::into)
-        };
-        let may_have_better = |node: &NodeId| match files.get(*node) {
-            _ if replicas.contains(node) => true,
-            Some(Saved::Snapshots(_)) => false,
-            // The node has a log, or runs a release that does not report its files. It is not in sync, so its files are
-            // usually older than ours. They matter only if no copy was found, or if our own disk had failed, so that
-            // our log lacks entries that we had in memory.
-            _ => {
-                let is_doubtful = found.is_none() || disks::is_failing(map, me);
-                is_doubtful
+        // The log of a node that is not in sync is usually older than ours. It matters only if no copy was found, or if our own
+        // disk had failed, so that our log lacks entries that we had in memory. Snapshots may have been saved before a move.
+        let may_have_better = |node: &NodeId| {
+            let has_snapshots = !logged::has_log(map, *node) && !disks::is_failing(map, *node);
+            let is_doubtful = found.is_none() || disks::is_failing(map, me) || has_snapshots;
+            replicas.contains(node)
+                || is_doubtful
                     && epoch != assignment.empty_since
                     && returning::disk_timeout_s(map, *node).is_some()
-            }
         };
         let may_keep_copy = |node: &NodeId| {
             found.is_none()
@@ -147,17 +134,12 @@ impl Restoring {
                 && self.homes.get(number).contains(node)
                 && now_ns - since_ns < self.home_patience_ns
         };
-        let is_awaited = |node: &&NodeId| {
-            let is_silent = **node != me && copy(node).is_none();
-            let has_time = self.left_ns(map, **node, since_ns, now_ns) > 0;
-            if is_silent && (map.serves(**node) || may_keep_copy(node)) {
-                return true;
-            }
-            let is_worth_waiting = || has_saved_better(node) || (is_silent && may_have_better(node));
-            has_time && is_worth_waiting()
+        let is_awaited = |node: &NodeId| {
+            let has_time = self.left_ns(map, *node, since_ns, now_ns) > 0;
+            copy(node).is_none()
+                && (map.serves(*node) || may_keep_copy(node) || has_time && may_have_better(node))
         };
-        let awaited = others.iter().chain([&me]).filter(is_awaited);
-        let awaited: Vec<_> = awaited.map(|node| (*node, has_saved_better(node))).collect();
+        let awaited: Vec<NodeId> = others.iter().copied().filter(is_awaited).collect();
         if !awaited.is_empty() {
             return Remedy::Wait(awaited);
         }
@@ -225,19 +207,6 @@ impl Reconciler {
         std::mem::take(&mut self.restoring.to_ask)
     }
 
-    /// The partitions that `node` is to load from its files when it is asked for its inventory. After loading them,
-    /// that node calls its own [`Reconciler::note_loaded`].
-    pub fn wanted_of(&self, node: NodeId) -> PartitionSet {
-        self.restoring.wanted.get(&node).copied().unwrap_or_default()
-    }
-
-    /// Notes that these partitions may have been loaded from this node's files.
-    pub fn note_loaded(&mut self, state: &State, numbers: PartitionSet) {
-        let map = state.cluster.map();
-        let is_spare = |number: &u8| !map.partitions[usize::from(*number)].involves(self.me);
-        self.keeping.kept.extend(numbers.iter().filter(is_spare));
-    }
-
     /// Records the `inventory` of `node`, which is `None` if it did not answer, and whether it `refuses` connections.
     pub fn told_inventory(&mut self, node: NodeId, inventory: Option<Inventory>, refuses: bool, now_ns: u64) {
         let restoring = &mut self.restoring;
@@ -254,7 +223,6 @@ impl Reconciler {
 
     /// Takes the next step for each partition that is being restored; returns the change that this needs.
     pub(super) fn restore(&mut self, state: &State, map: &Metadata, now_ns: u64) -> Option<Change> {
-        self.restoring.wanted.clear();
         // The node must have learned the cluster's sharding first, because that cannot change once keys are served.
         if self.restoring.partitions.is_empty() || state.cluster.is_learning() {
             state.cluster.missing_disks.lock().clear();
@@ -263,21 +231,17 @@ impl Reconciler {
         let mut changes = Vec::new();
         // For each awaited node: how many partitions wait for it, and the shortest time left.
         let mut awaited = VecMap::<NodeId, (usize, u64)>::new();
-        let files = Survey::of(map);
         self.restoring.homes = Homes::of(map);
+        self.restoring.absence_timeout_s = state.absence_timeout_s();
         self.restoring.home_patience_ns = state.config.int(id::CLUSTER_REBUILD_DELAY) as u64 * 1_000_000_000;
         let mut begun_empty = 0;
         for (number, since_ns) in self.restoring.partitions.clone() {
             let mut partition = state.keyspace.enter(number);
             let Some(replication) = &partition.replication else { continue };
-            match self.restoring.step(map, &files, self.me, number, replication, now_ns) {
+            match self.restoring.step(map, self.me, number, replication, now_ns) {
                 Remedy::Wait(nodes) => {
-                    for (node, has_saved_better) in nodes {
-                        if has_saved_better {
-                            self.restoring.wanted.entry(node).or_default().insert(number);
-                        }
+                    for node in nodes {
                         let is_only_home = returning::disk_timeout_s(map, node).is_none()
-                            && !has_saved_better
                             && !map.partitions[usize::from(number)].involves(node);
                         let left_ns = if is_only_home {
                             self.restoring.home_patience_ns.saturating_sub(now_ns - since_ns)
@@ -319,10 +283,10 @@ impl Reconciler {
     ) {
         let line = |(node, (count, left_ns)): (&NodeId, &(usize, u64))| {
             format!(
-                "{count} partitions wait for node {}, which may have a fresher copy, for another {} s. Start it. Only if its \
+                "{count} partitions wait for node {}, which may have a fresher copy, {}. Start it. Only if its \
                  disk is lost, go on without that copy: CLUSTER FORGET {node:016x} FORCE",
                 map.name(*node),
-                left_ns.div_ceil(1_000_000_000)
+                returning::describe_wait(*left_ns)
             )
         };
         let lines: Vec<String> = missing.iter().map(line).collect();
@@ -403,10 +367,6 @@ fn prepare_outdated_copy(
     replication.completions.restart(now_ns);
     replication.completions.count_from(replication.since);
     partition.withhold_pending_writes();
-    // An operator who has turned on snapshots prefers old values to none, so all keys stay.
-    if matches!(state.saved(), Some(Saved::Snapshots(_))) {
-        return;
-    }
     // The clients of a cache expect misses, but not outdated values. So drop every key that could have been evicted.
     for db in 0..state.keyspace.databases() {
         let policy = POLICIES[state.caches.policy(&state.config, db)];

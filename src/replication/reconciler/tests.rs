@@ -28,7 +28,9 @@ impl Fixture {
         let mut map = Metadata::default();
         map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
         metadata::tests::admit(&mut map, member(2));
-        let state = State::new(Config::default(), 1, Catalogue::default());
+        let mut config = Config::default();
+        config.set("save", "").unwrap();
+        let state = State::new(config, 1, Catalogue::default());
         Fixture { state, reconciler: Reconciler::new(1, 10, Pace::default()), map, now_ns: MS }
     }
 

@@ -205,7 +205,6 @@ impl Redefining<'_> {
         let net = self.net;
         let state = &*self.net.worker().state;
         let mut gathered = Vec::new();
-        let mut is_saved = false;
         loop {
             let Some(dbs) = self.concerned() else {
                 return Ok(Some(Frozen { _reservation: None, resharded: Vec::new() }));
@@ -229,15 +228,6 @@ impl Redefining<'_> {
                     continue;
                 }
             };
-            // Keys that a snapshot still has in these databases would not fit the new sharding.
-            if !is_saved && !empty.is_empty() && state.relies_on_snapshots() {
-                drop(reservation);
-                save(net.worker())
-                    .await
-                    .map_err(|why| format!("the cluster has to save first, and cannot: {why}"))?;
-                is_saved = true;
-                continue;
-            }
             // Another change may have come first.
             if self.concerned().is_none_or(|now| now == dbs && must_be_empty(state, &now) == empty) {
                 return Ok(Some(Frozen {
@@ -301,11 +291,4 @@ fn must_be_empty(state: &State, dbs: &Concerned) -> Vec<usize> {
         .chain(dbs.resharded.iter().filter(would_move))
         .copied()
         .collect()
-}
-
-/// Has the cluster save a snapshot.
-pub(crate) async fn save(worker: &Worker) -> Result<(), String> {
-    let (answer, outcome) = tokio::sync::oneshot::channel();
-    worker.state.snapshots.requests.send(Box::new(|outcome| drop(answer.send(outcome))));
-    outcome.await.unwrap_or_else(|_| Err("the node stops".into()))
 }

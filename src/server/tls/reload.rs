@@ -3,7 +3,7 @@
 //! Files are compared by their contents, as neither times nor inodes show every way of replacing one. Kubernetes, for one,
 //! swaps a link to their directory.
 
-use super::{DIRECTIVES, bad, build, connector, for_upstreams, is_used, load, summary};
+use super::{DIRECTIVES, bad, connector, for_links, for_upstreams, is_used, load, summary};
 use crate::config::table::Id;
 use crate::config::{Config, id};
 use crate::error::Error;
@@ -66,7 +66,7 @@ fn reload(state: &State, listeners: &Listeners) -> Result<(), Error> {
         && state.cluster.protection.optional_tls.read().is_some()
     {
         // Members that still have `tls-cluster` need it. This fails, and says why.
-        build(config, false, true)?;
+        for_links(config)?;
     }
     if config.flag(id::TLS_REPLICATION) {
         connector(config)?;

@@ -28,6 +28,20 @@ impl Authorities {
         Ok(())
     }
 
+    /// Checks the `certificate` of a server, whatever its name.
+    pub fn check_server(
+        &self,
+        certificate: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let verdict =
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, algorithms.all);
+        self.excuse(certificate, verdict)
+    }
+
     /// Accepts an authority's own `certificate` if the `verdict` holds against it only that it is an
     /// authority's, which `openssl req -x509` makes every certificate. The library checks the dates first.
     fn excuse(
@@ -102,7 +116,8 @@ impl ClientCertVerifier for ClientVerifier {
 /// the handshake of links.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
-    pub authorities: Arc<Authorities>,
+    /// Without any, every certificate is accepted. That protects against those who only listen.
+    pub authorities: Option<Arc<Authorities>>,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -115,10 +130,9 @@ impl ServerCertVerifier for NodeVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, algorithms) = (&self.authorities.roots, self.algorithms.all);
-        let verdict = verify_server_cert_signed_by_trust_anchor(&parsed, roots, between, now, algorithms);
-        self.authorities.excuse(certificate, verdict)?;
+        if let Some(authorities) = &self.authorities {
+            authorities.check_server(certificate, between, now, self.algorithms)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 

@@ -136,6 +136,14 @@ impl Waiter {
         self.state.load(Ordering::Acquire) == DONE
     }
 
+    /// Notes that its request [proceeds](super::client_flag::PROCEEDS) no longer. Call this at its client's worker.
+    pub(crate) fn begin_to_wait(&self) {
+        if !self.is_over() && self.client.has_flag(super::client_flag::PROCEEDS) {
+            self.client.set_flag(super::client_flag::PROCEEDS, false);
+            self.client.wake();
+        }
+    }
+
     fn change(&self, from: u8, to: u8) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }

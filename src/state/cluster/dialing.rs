@@ -65,7 +65,12 @@ impl Dialing {
             };
         }
         let since_ns = known.and_then(|status| status.failing_since_ns).unwrap_or(now_ns);
-        let until_ns = now_ns + (now_ns.saturating_sub(since_ns) / 3).clamp(MIN_INTERVAL_NS, MAX_INTERVAL_NS);
+        // A refusal comes at once and costs little, and a process that starts there listens only briefly: see `membership/wiped.rs`.
+        let last_error =
+            known.and_then(|status| status.error.as_ref()).filter(|_| matches!(route, Route::Direct(..)));
+        let is_refused = last_error.is_some_and(|(kind, _)| *kind == io::ErrorKind::ConnectionRefused);
+        let longest_ns = if is_refused { MIN_INTERVAL_NS } else { MAX_INTERVAL_NS };
+        let until_ns = now_ns + (now_ns.saturating_sub(since_ns) / 3).clamp(MIN_INTERVAL_NS, longest_ns);
         routes.insert(route.clone(), Status { until_ns, failing_since_ns: Some(since_ns), error: None });
         Turn::Try
     }

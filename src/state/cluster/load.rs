@@ -50,7 +50,7 @@ impl Load {
 pub(crate) struct Storage {
     /// Its `appendfsync`, if it has a log.
     pub appendfsync: Option<String>,
-    /// Its `save`.
+    /// Its `save`, if it saves snapshots by that.
     pub save: String,
     /// When its process last saved a snapshot, as Unix time in s, and whether the latest attempt has failed.
     pub saved_s: Option<i64>,
@@ -60,8 +60,8 @@ pub(crate) struct Storage {
     pub free_bytes: Option<u64>,
     /// The partitions that it leads but does not serve yet, as they wait for other nodes' copies.
     pub waiting: PartitionSet,
-    /// See [`State::is_save_due`].
-    pub is_save_due: bool,
+    /// It holds its place in the encoding.
+    unused: bool,
 }
 
 impl Storage {
@@ -69,14 +69,14 @@ impl Storage {
     pub(crate) fn of(state: &State, free_bytes: Option<u64>) -> Storage {
         let (config, has_saved) = (&state.config, state.snapshots.status().saves > 0);
         Storage {
-            appendfsync: config.flag(id::APPENDONLY).then(|| config.choice(id::APPENDFSYNC).into()),
-            save: config.text(id::SAVE).to_string(),
+            appendfsync: state.wants_log().then(|| config.choice(id::APPENDFSYNC).into()),
+            save: if state.wants_snapshots() { config.text(id::SAVE).to_string() } else { String::new() },
             saved_s: has_saved.then(|| state.last_save()),
             has_save_failed: state.snapshots.is(Condition::Failed),
             failure: Storage::failure(state),
             free_bytes,
             waiting: state.cluster.loads.waiting(),
-            is_save_due: state.cluster.is_on() && state.is_save_due(&state.cluster.map()),
+            unused: false,
         }
     }
 
@@ -84,8 +84,7 @@ impl Storage {
     pub(crate) fn failure(state: &State) -> Option<String> {
         let logged = state.log.is_failing().then(|| state.log.status.lock().failure.clone()).flatten();
         let logged = logged.or_else(|| state.cluster.disk.is_hanging().then(|| HANGS.into()));
-        let saved =
-            || state.snapshots.refuse_writes(&state.config).then(|| "snapshots cannot be saved".into());
+        let saved = || state.cannot_save().then(|| "snapshots cannot be saved".into());
         logged.map(|why| format!("the log cannot be written ({why})")).or_else(saved)
     }
 }

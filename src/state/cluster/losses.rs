@@ -1,15 +1,38 @@
-//! Whether the cluster has lost partitions between two times, which imports and standby sites must know.
+//! When the cluster gives partitions up, and whether it has lost any between two times, which imports and standby sites must know.
 //!
 //! The map says so of partitions whose nodes were given up. Nodes that come back empty before that tell it by a setting.
 
 use super::Cluster;
 use crate::cluster::key::Key;
+use crate::cluster::lead::CUT_OFF_TIMEOUT_NS;
 use crate::cluster::metadata::{Metadata, Settings};
+use crate::cluster::returning::NO_TIMEOUT_S;
+use crate::config::cache::{MAX_CACHES, POLICIES};
+use crate::config::id;
+use crate::state::State;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The latest version of the map under which a partition has begun empty, or from a copy that was behind.
 fn last_loss(map: &Metadata) -> u64 {
     map.number(Key::LastLoss).unwrap_or(0)
+}
+
+impl State {
+    /// For how many seconds this node waits for keys that only absent nodes have, and wants to be waited for.
+    ///
+    /// A partition has keys of all databases, and nobody knows which ones the absent nodes have. So one database that does not evict
+    /// makes all wait.
+    pub fn absence_timeout_s(&self) -> u64 {
+        let evicts = |db| POLICIES[self.caches.policy(&self.config, db)].starts_with("allkeys");
+        match self.config.int(id::CLUSTER_DISK_TIMEOUT) {
+            // The databases beyond those of named caches have one policy.
+            0 if (0..self.keyspace.databases().min(MAX_CACHES + 1)).all(evicts) => {
+                CUT_OFF_TIMEOUT_NS / 1_000_000_000
+            }
+            0 => NO_TIMEOUT_S,
+            timeout_s => timeout_s as u64,
+        }
+    }
 }
 
 impl Cluster {

@@ -1,8 +1,9 @@
-//! The dictionary of one database on this node, and what else its partitions have in common.
+//! The dictionaries of one database on this node, and what else its partitions have in common.
 
-use super::learning::{Learning, Samples};
+use super::encoders::Encoders;
+use super::learning::{Learning, Lesson, Samples};
 use crate::state::keyspace::partition::PartitionSet;
-use crate::store::compression::{Encoder, Frame};
+use crate::store::compression::Frame;
 use crate::store::db::Savings;
 use crate::store::entry::{Entry, ValueRef};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -42,14 +43,16 @@ pub(super) struct Counts {
     pub(super) hot_bytes: usize,
 }
 
-/// The dictionary, and the samples for the next one. Both contain pieces of users' strings.
+/// The dictionaries, and the samples for the next ones. Both contain pieces of users' strings.
 #[derive(Default)]
 struct Model {
-    encoder: Arc<Encoder>,
+    encoders: Arc<Encoders>,
     learning: Learning,
     /// Complete samples that wait for the trainer.
     samples: Option<Samples>,
     unused_s: u32,
+    /// The seconds since the latest dictionary came.
+    settled_s: u32,
 }
 
 impl Codec {
@@ -78,13 +81,17 @@ impl Codec {
 
     /// See [`Compressor::compress`](crate::store::db::Compressor::compress).
     pub(super) fn compress(self: &Arc<Self>, entry: &mut Entry, is_new: bool) {
-        let encoder = Arc::clone(&self.model.lock().encoder);
+        let encoders = Arc::clone(&self.model.lock().encoders);
         let plain = match entry.value() {
-            ValueRef::Compressed(text) if !text.is_made_by(&encoder) => Cow::Owned(text.plain()),
+            ValueRef::Compressed(text) => Cow::Owned(text.plain()),
             _ if let Some(plain) = entry.compressible() => Cow::Borrowed(plain),
             _ => return,
         };
-        let frame = Frame::of(&plain, &encoder);
+        let encoder = encoders.choose(&plain);
+        if matches!(entry.value(), ValueRef::Compressed(text) if text.is_made_by(encoder)) {
+            return;
+        }
+        let frame = Frame::of(&plain, encoder);
         if is_new {
             let mut model = self.model.lock();
             let stored = frame.as_ref().map_or(plain.len(), Frame::size);
@@ -105,7 +112,7 @@ impl Codec {
         }
     }
 
-    /// Has another thread look for a better encoder.
+    /// Has another thread look for better encoders.
     fn train(self: &Arc<Self>, mut model: MutexGuard<Model>, samples: Samples) {
         /// Many databases must not take all cores at once.
         static TURN: Mutex<()> = Mutex::new(());
@@ -126,25 +133,25 @@ impl Codec {
         if let Err(error) = std::thread::Builder::new().name("dictionary".into()).spawn(work) {
             tracing::warn!("cannot start a thread to train a dictionary: {error}");
             while let Some((_, present)) = self.take_samples() {
-                self.end_training(&present, None);
+                self.end_training(&present, Lesson::default());
             }
         }
     }
 
-    /// The trainer's next samples, and the encoder to improve on. If there are none, it has to end.
-    fn take_samples(&self) -> Option<(Samples, Arc<Encoder>)> {
+    /// The trainer's next samples, and the encoders to improve on. If there are none, it has to end.
+    fn take_samples(&self) -> Option<(Samples, Arc<Encoders>)> {
         let mut model = self.model.lock();
         self.has_trainer.store(model.samples.is_some(), Relaxed);
-        Some((model.samples.take()?, Arc::clone(&model.encoder)))
+        Some((model.samples.take()?, Arc::clone(&model.encoders)))
     }
 
-    fn end_training(&self, replaced: &Arc<Encoder>, better: Option<(Encoder, f32)>) {
+    fn end_training(&self, replaced: &Arc<Encoders>, lesson: Lesson) {
         let mut model = self.model.lock();
         // Otherwise the samples are from before a flush.
-        if Arc::ptr_eq(&model.encoder, replaced) {
-            model.learning.end_training(better.as_ref().map(|(_, gain)| *gain));
-            if let Some((better, _)) = better {
-                model.encoder = Arc::new(better);
+        if Arc::ptr_eq(&model.encoders, replaced) {
+            model.learning.end_training(&lesson);
+            if let Some((better, _)) = lesson.better {
+                (model.encoders, model.settled_s) = (Arc::new(better), 0);
                 self.begin_sweep();
             }
         }
@@ -157,8 +164,15 @@ impl Codec {
         if evicts { learning.awaits_first() } else { learning.is_training() || learning.may_hurry() }
     }
 
-    pub(super) fn has_trainer(&self) -> bool {
-        self.has_trainer.load(Relaxed)
+    /// Whether it has seen few strings beyond the samples for its first dictionaries.
+    pub(super) fn is_new(&self) -> bool {
+        self.model.lock().learning.is_first()
+    }
+
+    /// Whether a sweep or a training is unfinished, or could begin.
+    pub(super) fn has_work(&self) -> bool {
+        let is_sweeping = !self.unfinished.lock().is_empty();
+        is_sweeping || self.is_worth_awaiting(false)
     }
 
     /// Blocks the thread while a dictionary is being trained.
@@ -166,22 +180,26 @@ impl Codec {
         self.has_trained.wait_while(&mut self.model.lock(), |model| model.learning.is_training());
     }
 
-    /// Drops the dictionary and the samples, which are users' data. Strings that are left keep their dictionaries.
+    /// Drops the dictionaries and the samples, which are users' data. Strings that are left keep their dictionaries.
     pub(super) fn forget(&self) {
         *self.model.lock() = Model::default();
         self.has_trained.notify_all();
     }
 
-    /// Drops the dictionary if no string has used it for a while. Samples stay if they `are_wanted`: short strings shrink only with
+    /// Drops the dictionaries that no string has used for a while. Samples stay if they `are_wanted`: short strings shrink only with
     /// a dictionary, and may come slowly. Call this every second.
     pub(super) fn forget_if_unused(&self, are_wanted: bool) {
         let mut model = self.model.lock();
         let has_strings = self.keys.load(Relaxed) + self.hot_bytes() != 0;
-        let is_used = has_strings || (are_wanted && !model.encoder.is_trained());
+        let is_used = has_strings || (are_wanted && !model.encoders.are_trained());
         model.unused_s = if is_used { 0 } else { model.unused_s + 1 };
         if model.unused_s == UNUSED_TIMEOUT_S {
             *model = Model::default();
             self.has_trained.notify_all();
+        }
+        model.settled_s = model.settled_s.saturating_add(1);
+        if model.settled_s > UNUSED_TIMEOUT_S && !model.learning.is_training() {
+            model.encoders = Arc::new(model.encoders.in_use());
         }
     }
 

@@ -8,6 +8,7 @@ use crate::state::sync::event_count::EventCount;
 use crate::store::extra::{Extra, ExtraCounts};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 
 /// The size of the pieces of a backlog.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -62,9 +63,12 @@ impl Dialect {
 
     /// That of `repl-dialect`, unless the follower has shown what it is.
     fn or_configured(self, config: &Config) -> Dialect {
-        let is_chosen =
-            |other: &Dialect| self == Dialect::Common && other.name() == config.choice(id::REPL_DIALECT);
-        [Dialect::Redis, Dialect::Valkey].into_iter().find(is_chosen).unwrap_or(self)
+        match config.choice(id::REPL_DIALECT) {
+            _ if self != Dialect::Common => self,
+            "common" => Dialect::Common,
+            "valkey" => Dialect::Valkey,
+            _ => Dialect::Redis,
+        }
     }
 
     /// Whether such a server is taken to have JSON and Bloom filters. Its handshake does not tell.
@@ -119,6 +123,11 @@ pub(crate) struct Feed {
     pub(crate) dialect: Dialect,
     /// Whether it is sent JSON documents and Bloom filters.
     pub(crate) has_modules: bool,
+    /// Whether the operator has agreed to leave them out.
+    may_lack_modules: bool,
+    /// Whether its dialect is only assumed. It would skip a command that it lacks, but cannot load a snapshot with the TTLs of hash
+    /// fields. So it gets those commands only after such a snapshot.
+    pub(crate) is_unproven: AtomicBool,
     status: Mutex<Status>,
     /// Counts the changes of the status.
     changes: EventCount,
@@ -268,6 +277,8 @@ impl Feed {
             port,
             dialect: shown.or_configured(config),
             has_modules: shown.has_modules(config),
+            may_lack_modules: config.choice(id::REPL_MODULES) == "no",
+            is_unproven: (shown == Dialect::Common && config.choice(id::REPL_DIALECT) == "auto").into(),
             status: Mutex::new(Status { client, ..Status::default() }),
             changes: EventCount::default(),
             wanted_ns: EventCount::default(),
@@ -308,25 +319,31 @@ impl Feed {
         status.ending.is_none() && !matches!(status.phase, Phase::Away { .. })
     }
 
-    /// Counts what the follower cannot hold, and warns at the first of each kind.
-    pub(crate) fn leave_out(&self, counts: ExtraCounts) {
+    /// Counts what the follower cannot hold, and warns at the first of each kind. Fails if whole keys would be missing, and the
+    /// operator has not agreed to that.
+    pub(crate) fn leave_out(&self, counts: ExtraCounts) -> Result<(), String> {
         for (extra, count) in Extra::ALL.into_iter().zip(counts) {
-            if count > 0 && !self.dialect.holds(extra, self.has_modules) {
-                let total = &mut self.status().left_out[extra as usize];
-                if std::mem::replace(total, *total + count) == 0 {
-                    let (follower, name) = (self.address(), extra.name());
-                    let what = match extra {
-                        Extra::ModuleValues => {
-                            "no JSON documents and Bloom filters without `repl-modules yes`".into()
-                        }
-                        _ => format!("keys without their {}", name.replace('_', " ")),
-                    };
-                    tracing::warn!(
-                        "follower {follower} gets {what}: see left_out_{name} in INFO replication"
-                    );
-                }
+            if count == 0 || self.dialect.holds(extra, self.has_modules) {
+                continue;
+            }
+            if extra == Extra::ModuleValues && !self.may_lack_modules {
+                return Err(
+                    "it may be unable to hold JSON documents and Bloom filters: set repl-modules to yes to send them, or to no to leave them out".into(),
+                );
+            }
+            let total = &mut self.status().left_out[extra as usize];
+            if std::mem::replace(total, *total + count) == 0 {
+                let (follower, name) = (self.address(), extra.name());
+                let what = match extra {
+                    Extra::ModuleValues => {
+                        "no JSON documents and Bloom filters without `repl-modules yes`".into()
+                    }
+                    _ => format!("keys without their {}", name.replace('_', " ")),
+                };
+                tracing::warn!("follower {follower} gets {what}: see left_out_{name} in INFO replication");
             }
         }
+        Ok(())
     }
 
     /// Ends it, unless it has ended.

@@ -21,6 +21,7 @@ mod removal;
 mod sample;
 mod scope;
 mod tolerance;
+mod weights;
 
 pub(crate) use remote::{has_made_up_for_others, relieve, shares_in};
 pub use remote::{make_room_at, shares};

@@ -134,7 +134,7 @@ mod tests {
     fn log(policy: &str) -> Log {
         let (log, mut config) = (Log::new(1), Config::default());
         config.set("appendfsync", policy).expect("a policy");
-        log.configure(&config);
+        log.configure(&config, false);
         log.set_on(true);
         log.note_complete(true);
         log

@@ -6,16 +6,18 @@
 use crate::config::{Config, acl_file, id};
 use crate::error::Error;
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The logins in the file, if there is a file.
+/// The logins in effect.
 #[derive(Default)]
 pub struct Logins {
-    wanted: AtomicBool,
-    known: RwLock<Vec<Login>>,
+    own: RwLock<Lines>,
+    /// At a gateway, those of the members. They apply unless it has a file itself.
+    inherited: RwLock<Lines>,
 }
 
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Login {
     user: Box<[u8]>,
     password: [u8; 32],
@@ -24,23 +26,33 @@ struct Login {
 impl Logins {
     /// Whether clients must log in.
     pub fn are_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed)
+        self.own.read().0.is_some() || self.inherited.read().0.is_some()
     }
 
-    /// Whether `user` is in the file with this password.
+    /// Whether `user` is listed with this password.
     pub fn know(&self, user: &[u8], password: &[u8]) -> bool {
-        let password: [u8; 32] = Sha256::digest(password).into();
-        self.known.read().iter().any(|login| *login.user == *user && login.password == password)
+        let login = Login { user: user.into(), password: Sha256::digest(password).into() };
+        let (own, inherited) = (self.own.read(), self.inherited.read());
+        own.0.as_ref().or(inherited.0.as_ref()).is_some_and(|known| known.contains(&login))
     }
 
-    /// Replaces the logins.
+    /// Replaces the logins of this node's file.
     pub fn replace(&self, lines: Lines) {
-        self.wanted.store(lines.0.is_some(), Ordering::Relaxed);
-        *self.known.write() = lines.0.unwrap_or_default();
+        *self.own.write() = lines;
+    }
+
+    pub(crate) fn own(&self) -> Lines {
+        self.own.read().clone()
+    }
+
+    /// Replaces the logins of the members.
+    pub(crate) fn inherit(&self, lines: Lines) {
+        *self.inherited.write() = lines;
     }
 }
 
-/// The logins read from a file, which are not in effect yet; `None` if clients need not log in.
+/// The logins read from a file; `None` if clients need not log in.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lines(Option<Vec<Login>>);
 
 impl Lines {
@@ -52,6 +64,13 @@ impl Lines {
             Ok(text) => {
                 Lines::parse(&text).map_err(|why| Error::Conflict(format!("{}: {why}", path.display())))
             }
+        }
+    }
+
+    /// Adds the logins of another file.
+    pub(crate) fn add(&mut self, other: Lines) {
+        if let Some(logins) = other.0 {
+            self.0.get_or_insert_default().extend(logins);
         }
     }
 

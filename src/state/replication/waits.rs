@@ -91,8 +91,9 @@ impl Waits {
         self.rare.as_ref().is_some_and(|rare| !rare.receipts.0.is_empty())
     }
 
-    /// Makes the reply wait for a write to an upstream server. If that write fails, the reply stays the same.
+    /// Makes the reply wait for a write to an upstream server.
     pub(crate) fn add_receipt(&mut self, receipt: Arc<Receipt>) {
+        self.additions = self.additions.wrapping_add(1);
         self.rare.get_or_insert_default().receipts.0.push(receipt);
     }
 
@@ -156,7 +157,9 @@ impl Waits {
             }
         }
         if let Some(rare) = &mut self.rare {
-            std::task::ready!(rare.receipts.poll(task));
+            if !std::task::ready!(rare.receipts.poll(task)) {
+                return Poll::Ready(false);
+            }
             std::task::ready!(rare.arrivals.poll(task));
             self.rare = None;
         }

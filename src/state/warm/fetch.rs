@@ -1,7 +1,8 @@
 //! The fetch of a key from upstream, which all requests for that key share, and the fetches of one client.
 
+use super::listing::{Listing, Query};
 use super::notes::Notes;
-use super::{Refusal, ServerId};
+use super::{Refusal, ServerId, Warm};
 use crate::memory::{self, For, SMALL_BYTES};
 use crate::state::State;
 use crate::state::keyspace::partition::DbKey;
@@ -174,6 +175,8 @@ pub(crate) struct Fetches(Option<Box<Joined>>);
 struct Joined {
     all: HashMap<DbKey, Arc<Fetch>>,
     awaited: Vec<Arc<Fetch>>,
+    /// The listing for the next request, and whether the client has yet to wait for it.
+    listing: Option<(Arc<Listing>, bool)>,
 }
 
 impl Fetches {
@@ -196,6 +199,22 @@ impl Fetches {
         let earlier = joined.all.insert((fetch.db, fetch.key.clone()), Arc::clone(fetch));
         if is_awaited && !earlier.is_some_and(|earlier| Arc::ptr_eq(&earlier, fetch)) {
             joined.awaited.push(Arc::clone(fetch));
+        }
+    }
+
+    /// Whether the client has to wait for the listing of `query`, which this starts.
+    pub(crate) fn need_listing(&mut self, warm: &Warm, query: Query) -> bool {
+        let listing = self.take_listing(warm, query);
+        let is_awaited = !listing.has_ended();
+        self.0.get_or_insert_default().listing = Some((listing, is_awaited));
+        is_awaited
+    }
+
+    /// The listing of `query`, which is started if the client has none. It serves one command, as the next may follow a write.
+    pub(crate) fn take_listing(&mut self, warm: &Warm, query: Query) -> Arc<Listing> {
+        match self.0.as_mut().and_then(|joined| joined.listing.take()) {
+            Some((listing, _)) if listing.query == query => listing,
+            _ => warm.start_listing(query),
         }
     }
 
@@ -227,14 +246,19 @@ impl Fetches {
 
     /// Whether the client has fetches to wait for with [`Fetches::ended`].
     pub(crate) fn are_awaited(&self) -> bool {
-        self.0.as_ref().is_some_and(|joined| !joined.awaited.is_empty())
+        self.0
+            .as_ref()
+            .is_some_and(|joined| !joined.awaited.is_empty() || matches!(joined.listing, Some((_, true))))
     }
 
     /// Whether all awaited fetches have ended.
     pub(crate) fn have_ended(&mut self) -> bool {
         let Some(joined) = &mut self.0 else { return true };
         while joined.awaited.pop_if(|fetch| !fetch.is_pending()).is_some() {}
-        joined.awaited.is_empty()
+        if let Some((listing, is_awaited)) = &mut joined.listing {
+            *is_awaited = !listing.has_ended();
+        }
+        !self.are_awaited()
     }
 
     /// Waits until all awaited fetches have ended.
@@ -242,6 +266,8 @@ impl Fetches {
         while !self.have_ended() {
             if let Some(fetch) = self.0.as_ref().and_then(|joined| joined.awaited.last()) {
                 fetch.ended.wait_for(|ended| ended == 1).await;
+            } else if let Some((listing, _)) = self.0.as_ref().and_then(|joined| joined.listing.as_ref()) {
+                listing.ended().await;
             }
         }
     }

@@ -338,6 +338,8 @@ impl Notes {
             if pending.write_back.is_none() && !is_queued {
                 self.due.push_back(key.into());
             }
+        } else if is_warm {
+            promises.into_iter().for_each(|promise| promise.fail());
         }
     }
 

@@ -31,7 +31,8 @@ pub(crate) struct Plan {
     pub phase: Phase,
     /// True with `upstream-writes copy`, false with `remove`.
     pub copies: bool,
-    /// A Redis may hold the only copy of its data, so a failed fetch is an error. At a memcached it is a miss.
+    /// A Redis may hold the only copy of its data, so a failed fetch is an error. At a memcached it is a miss for
+    /// plain reads and deletions.
     pub is_redis: bool,
     /// See [`layout`].
     pub layout: u64,

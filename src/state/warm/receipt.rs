@@ -1,5 +1,6 @@
 //! How the reply to a write waits for the upstream servers.
 
+use crate::state::State;
 use crate::state::replication::Waits;
 use crate::state::transaction::TransactionId;
 use atomic_waker::AtomicWaker;
@@ -13,6 +14,9 @@ use std::task::{Context, Poll, Waker};
 #[derive(Default)]
 pub(crate) struct Receipt {
     has_ended: AtomicBool,
+    /// Whether the reply must be an error if the write-back fails.
+    must_succeed: bool,
+    has_failed: AtomicBool,
     waiter: AtomicWaker,
 }
 
@@ -21,6 +25,18 @@ pub(crate) struct Receipt {
 pub(crate) struct Promise(Arc<Receipt>);
 
 impl Promise {
+    /// The promise for a deletion or a flush. Without replicas or a log, a crash would forget that the servers have missed it,
+    /// and the keys would return. So there it is acknowledged only if they have it.
+    pub(crate) fn of_deletion(state: &State) -> Promise {
+        let must_succeed = !state.cluster.is_on() && !state.log.is_on();
+        Promise(Arc::new(Receipt { must_succeed, ..Receipt::default() }))
+    }
+
+    /// Notes that a server has missed the change.
+    pub(crate) fn fail(&self) {
+        self.0.has_failed.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn receipt(&self) -> Arc<Receipt> {
         Arc::clone(&self.0)
     }
@@ -38,16 +54,19 @@ impl Drop for Promise {
 pub(crate) struct Receipts(pub Vec<Arc<Receipt>>);
 
 impl Receipts {
-    /// Ready once all write-backs have succeeded or failed.
-    pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
+    /// Ready once all write-backs have succeeded or failed; yields false if one has failed that had to succeed.
+    pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
         while let Some(receipt) = self.0.last() {
             receipt.waiter.register(task.waker());
             if !receipt.has_ended.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
+            if receipt.must_succeed && receipt.has_failed.load(Ordering::Relaxed) {
+                return Poll::Ready(false);
+            }
             self.0.pop();
         }
-        Poll::Ready(())
+        Poll::Ready(true)
     }
 }
 

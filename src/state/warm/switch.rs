@@ -204,7 +204,7 @@ impl State {
             self.align_partitions();
         }
         // The pools must have the new servers before a partition acts on the new plan.
-        self.upstreams.configure(configured.clone(), self.config.without_upstream());
+        self.upstreams.configure(configured.clone(), &self.config);
         self.wake_subscribers();
         self.warm.plans.configure(&configured, has_served);
         if is_in_use {

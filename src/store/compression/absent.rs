@@ -15,11 +15,11 @@ impl Dictionary {
 pub(crate) struct Encoder(Arc<Dictionary>);
 
 impl Encoder {
-    pub(crate) fn train(_: &[u8], _: &[usize]) -> Option<Encoder> {
+    pub(crate) fn train(_: &[u8], _: &[usize], _: usize) -> Option<Encoder> {
         None
     }
 
-    pub(crate) fn is_trained(&self) -> bool {
+    pub(crate) fn knows(&self, _: u32) -> bool {
         false
     }
 

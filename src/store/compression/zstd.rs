@@ -7,9 +7,6 @@ use zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, z
 
 /// With a dictionary, higher levels make sessions 2 % smaller, and take four times its memory.
 const LEVEL: i32 = 1;
-/// A dictionary has one byte for so many of its samples, up to a size.
-const SAMPLE_BYTES_PER_BYTE: usize = 16;
-const MAX_DICTIONARY_BYTES: usize = 64 << 10;
 
 thread_local! {
     static COMPRESSING: RefCell<CCtx<'static>> = RefCell::new({
@@ -53,13 +50,16 @@ impl Dictionary {
 pub(crate) struct Encoder {
     tables: Option<CDict<'static>>,
     dictionary: Arc<Dictionary>,
+    /// A Bloom filter of the dictionary's grams, with a byte for each.
+    known: Box<[u8]>,
 }
 
 impl Encoder {
-    /// Learns from `samples` that lie one after another and have these `lens`; `None` if they are too few. It takes about 0.1 s per MB.
-    pub(crate) fn train(samples: &[u8], lens: &[usize]) -> Option<Encoder> {
+    /// Learns a dictionary of at most `size` bytes from `samples` that lie one after another and have these `lens`; `None` if they are
+    /// too few. It takes about 0.1 s per MB.
+    pub(crate) fn train(samples: &[u8], lens: &[usize], size: usize) -> Option<Encoder> {
         assert_eq!(lens.iter().sum::<usize>(), samples.len());
-        let mut content = vec![0u8; MAX_DICTIONARY_BYTES.min(samples.len() / SAMPLE_BYTES_PER_BYTE)];
+        let mut content = vec![0u8; size];
         let mut parameters = zstd_sys::ZDICT_fastCover_params_t {
             k: 0,
             d: 8,
@@ -87,11 +87,17 @@ impl Encoder {
         // The codes of errors are beyond any length.
         let content = content.get(..len).filter(|content| !content.is_empty())?;
         let dictionary = Arc::new(Dictionary(Some(DDict::try_create(content)?)));
-        Some(Encoder { tables: Some(CDict::try_create(content, LEVEL)?), dictionary })
+        let mut known = vec![0; content.len()].into_boxed_slice();
+        for (byte, bit) in super::grams(content, 1).map(|gram| place(gram, content.len())) {
+            known[byte] |= bit;
+        }
+        Some(Encoder { tables: Some(CDict::try_create(content, LEVEL)?), dictionary, known })
     }
 
-    pub(crate) fn is_trained(&self) -> bool {
-        self.tables.is_some()
+    /// Whether its dictionary has this [`gram`](super::grams). For one in eight that it lacks, this is true too.
+    pub(crate) fn knows(&self, gram: u32) -> bool {
+        let (byte, bit) = place(gram, self.known.len());
+        self.known.get(byte).is_some_and(|byte| byte & bit != 0)
     }
 
     pub(crate) fn dictionary(&self) -> &Arc<Dictionary> {
@@ -108,4 +114,10 @@ impl Encoder {
             })
         })
     }
+}
+
+/// The byte and the bit for a `gram` in a filter of `len` bytes.
+fn place(gram: u32, len: usize) -> (usize, u8) {
+    let bit = (u64::from(gram) * 8 * len as u64) >> 32;
+    ((bit / 8) as usize, 1 << (bit % 8))
 }

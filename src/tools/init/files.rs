@@ -66,7 +66,9 @@ maxmemory {memory}
 /// The lines that depend on what the cluster keeps.
 fn data(plan: &Plan) -> String {
     if plan.uses.iter().eq(&[Use::Pages]) {
-        return "# The least used keys make room for new ones.\nmaxmemory-policy allkeys-adaptive\n".into();
+        return "# The least used keys make room for new ones, and none is saved to disk.\n\
+                maxmemory-policy allkeys-adaptive\nsave \"\"\n"
+            .into();
     }
     let mut text = String::from(
         "# A full node refuses writes, and keys outlive a stop of all nodes.\nmaxmemory-policy noeviction\nappendonly yes\n",
@@ -74,10 +76,13 @@ fn data(plan: &Plan) -> String {
     for purpose in &plan.uses {
         let db = plan.database(*purpose);
         let (why, line) = match purpose {
-            Use::Sessions => (
+            Use::Sessions if plan.has_tombstones => (
                 "For a minute after a logout, a slow request cannot bring the session back.",
                 format!("cache sessions db={db} policy=noeviction {TOMBSTONES}"),
             ),
+            Use::Sessions => {
+                ("Sessions are never evicted.", format!("cache sessions db={db} policy=noeviction"))
+            }
             Use::Pages => (
                 "The least used pages make room for whatever is written.",
                 format!("cache pages db={db} policy=allkeys-adaptive"),
@@ -109,7 +114,7 @@ memcached-port 0
 ",
         zone = zone_line(zone),
         joining = joining(plan, secrets),
-        port = plan.gateway_port(),
+        port = plan.gateway_port,
     )
 }
 
@@ -126,7 +131,7 @@ fn joining(plan: &Plan, secrets: &Secrets) -> String {
 mod tests {
     #[test]
     fn sessions_get_the_rule_of_the_template() {
-        let line = format!("\ncache sessions {}\n", super::TOMBSTONES);
+        let line = format!("\n# cache sessions {}\n", super::TOMBSTONES);
         assert!(include_str!("../../../conf/sessions.conf").contains(&line));
     }
 }

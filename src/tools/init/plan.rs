@@ -16,7 +16,9 @@ the next steps. It overwrites nothing.
 
   HOST[:PORT][=ZONE]  the address of a node, and its availability zone; three nodes or more. With addresses
                       on 127.0.0.1, all run on this machine, as a trial
-  --for USE,...       what the cluster keeps: sessions, pages, queues (all three)
+  --for USE,...       what the cluster keeps: sessions, queues, and pages, which are evicted (sessions,queues)
+  --tombstones        drop writes to a session for a minute after its deletion, so that no slow request undoes
+                      a logout. Not for applications that delete a session and write it again
   --memory SIZE       the maxmemory of each node (75%, or 256mb in a trial)
   --dir DIR           where to write the files (the current directory)
   -h, --help          print this and exit
@@ -43,6 +45,8 @@ pub(super) enum Use {
 
 impl Use {
     const ALL: [Use; 3] = [Use::Sessions, Use::Pages, Use::Queues];
+    /// No database evicts unless that is asked for.
+    const DEFAULT: [Use; 2] = [Use::Sessions, Use::Queues];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -106,7 +110,9 @@ impl Machine {
 pub(super) struct Plan {
     pub(super) nodes: Vec<Machine>,
     pub(super) uses: VecSet<Use>,
+    pub(super) has_tombstones: bool,
     memory: Option<String>,
+    pub(super) gateway_port: u16,
     /// The absolute path of the directory for the files.
     pub(super) dir: PathBuf,
 }
@@ -115,10 +121,18 @@ impl Plan {
     /// Parses the arguments after `init`; `None` if they ask for help.
     pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Plan>, String> {
         let (mut args, mut nodes_before_uses) = (args.into_iter(), 0);
-        let mut plan = Plan { nodes: Vec::new(), uses: VecSet::new(), memory: None, dir: ".".into() };
+        let mut plan = Plan {
+            nodes: Vec::new(),
+            uses: VecSet::new(),
+            has_tombstones: false,
+            memory: None,
+            gateway_port: DEFAULT_PORT,
+            dir: ".".into(),
+        };
         while let Some(arg) = args.next() {
             match &*arg.to_string_lossy() {
                 "-h" | "--help" => return Ok(None),
+                "--tombstones" => plan.has_tombstones = true,
                 "--dir" => plan.dir = args.next().ok_or("--dir needs a directory")?.into(),
                 option if option.starts_with('-') => {
                     let (name, value) =
@@ -145,7 +159,7 @@ impl Plan {
             }
         }
         if plan.uses.is_empty() {
-            plan.uses.extend(Use::ALL);
+            plan.uses.extend(Use::DEFAULT);
         }
         plan.dir = std::path::absolute(&plan.dir).map_err(|error| format!("--dir: {error}"))?;
         plan.check().map(|()| Some(plan))
@@ -183,6 +197,9 @@ impl Plan {
             return Err(format!(
                 "give the addresses of {MIN_NODES} nodes or more, as fewer cannot outlive the loss of one: see 'shoal init --help'"
             ));
+        }
+        if self.has_tombstones && !self.uses.contains(&Use::Sessions) {
+            return Err("--tombstones is a rule for sessions: add them to --for".into());
         }
         if nodes.iter().any(|node| node.zone.is_empty() != nodes[0].zone.is_empty()) {
             return Err("give a zone for all nodes, or for none".into());
@@ -230,11 +247,22 @@ impl Plan {
         self.nodes.iter().map(|node| node.zone.as_str()).collect()
     }
 
-    /// The port of gateways: the usual one, unless a node of a trial has that.
-    pub(super) fn gateway_port(&self) -> u16 {
-        let is_taken =
-            |port: &u16| self.is_trial() && self.nodes.iter().any(|node| node.ports().contains(port));
-        (DEFAULT_PORT..).find(|port| !is_taken(port)).unwrap_or(DEFAULT_PORT)
+    /// Keeps a trial off the ports that another server has: the user's next commands would go to that server.
+    pub(super) fn avoid_ports(&mut self, is_in_use: impl Fn(&str, u16) -> bool) -> Result<(), String> {
+        if !self.is_trial() {
+            return Ok(());
+        }
+        let mut addresses = self.nodes.iter().map(|node| &node.address);
+        if let Some(address) = addresses.find(|address| is_in_use(&address.host, address.port)) {
+            return Err(format!("{address} is in use by another program: give that node another port"));
+        }
+        let is_free = |port: &u16| {
+            self.nodes.iter().all(|node| !node.ports().contains(port))
+                && !["127.0.0.1", "::1"].into_iter().any(|host| is_in_use(host, *port))
+        };
+        self.gateway_port =
+            (DEFAULT_PORT..=u16::MAX).find(is_free).ok_or("no port is free for the gateway")?;
+        Ok(())
     }
 
     /// The database for a `purpose`. Pages or queues that are alone may use any, so programs need not choose.
@@ -268,6 +296,7 @@ mod tests {
             ("a b c:60000", "lower port"),
             ("a b c --for cats", "not \"cats\""),
             ("a b c --memory lots", "a size"),
+            ("a b c --for pages --tombstones", "a rule for sessions"),
             ("a b c --for", "needs a value"),
             ("a b c --for sessions pages", "without spaces"),
             ("a b c --for sessions queus", "write the addresses before"),
@@ -279,6 +308,19 @@ mod tests {
             let refusal = Plan::parse(line.split(' ').map(OsString::from)).err().unwrap_or_default();
             assert!(refusal.contains(complaint), "{line}: {refusal}");
         }
+    }
+
+    #[test]
+    fn a_trial_takes_no_port_that_is_in_use() {
+        let gateway_port = |line: &str, taken: &[(&str, u16)]| {
+            let mut plan = Plan::parse(line.split(' ').map(OsString::from)).unwrap().unwrap();
+            plan.avoid_ports(|host, port| taken.contains(&(host, port))).map(|()| plan.gateway_port)
+        };
+        let trial = "127.0.0.1:6380 127.0.0.1:7002 127.0.0.1:7003";
+        assert_eq!(gateway_port(trial, &[]), Ok(6379));
+        assert_eq!(gateway_port(trial, &[("127.0.0.1", 6379), ("::1", 6381)]), Ok(6382));
+        assert!(gateway_port(trial, &[("127.0.0.1", 7002)]).unwrap_err().contains("7002 is in use"));
+        assert_eq!(gateway_port("a b c", &[("127.0.0.1", 6379)]), Ok(6379));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! What `shoal init` tells its user to do next.
 
 use super::files::{PASSWORD_FILE, name_of_gateway, name_of_node};
-use super::plan::{CLUSTER_PORT_OFFSET, Plan};
+use super::plan::{CLUSTER_PORT_OFFSET, DEFAULT_PORT, Plan};
 use crate::ordered::VecSet;
 
 pub(super) fn of(plan: &Plan) -> String {
     let mut text =
         format!("The files are in {}. They hold secrets, so keep them private.\n\n", plan.dir.display());
     text += &if plan.is_trial() { starting_here(plan) } else { installing(plan) };
-    let (first, port) = (&plan.nodes[0].address, plan.gateway_port());
+    let (first, port) = (&plan.nodes[0].address, plan.gateway_port);
     text += &format!(
         "\n3. Ask until the answer begins with `healthy`:\n     REDISCLI_AUTH=$(cat {PASSWORD_FILE}) shoal status {first}\n\n\
          4. Point the applications at their gateway. PASSWORD is in the file `{PASSWORD_FILE}`:\n"
@@ -18,6 +18,11 @@ pub(super) fn of(plan: &Plan) -> String {
             "     {:<8}  redis://:PASSWORD@127.0.0.1:{port}/{}\n",
             purpose.name(),
             plan.database(*purpose)
+        );
+    }
+    if port != DEFAULT_PORT {
+        text += &format!(
+            "\nPort {DEFAULT_PORT} is in use, so the gateway has port {port}. Name it in each command: redis-cli -p {port}\n"
         );
     }
     if plan.zones().len() == 1 && !plan.nodes[0].zone.is_empty() {
@@ -50,6 +55,6 @@ fn installing(plan: &Plan) -> String {
          sudo systemctl restart --no-block shoal\n   Without it, create /var/lib/shoal and run `shoal FILE`.\n   \
          Open the ports {ports} to the nodes and the applications' machines, and 9121 to administrators.\n\n\
          2. Do the same on each application's machine with {gateways}. Open no port there.\n   \
-         On a machine that also has a node, give the gateway another `port`.\n"
+         On a machine that also has a node or a Redis, give the gateway another `port`.\n"
     )
 }

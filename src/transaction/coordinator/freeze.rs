@@ -19,9 +19,6 @@ impl Coordinator<'_> {
         &mut self,
         dbs: &[usize],
     ) -> Result<Result<impl Sized + use<>, usize>, String> {
-        let args = OwnedArgs::from_iter([b"DBSIZE".as_slice()]);
-        let args = args.as_args();
-        let row = table::find(args).expect("a command");
         let began_ns = self.origin.net.worker().state.cluster.now_ns();
         loop {
             let mut attempt = Attempt::new(Rc::clone(&self.origin));
@@ -34,8 +31,17 @@ impl Coordinator<'_> {
                 }
                 attempt.flush(|_| true).await?;
                 for db in dbs.iter().copied() {
+                    // Keys that only upstream servers have are in no partition yet, and DBSIZE would count them.
+                    let (words, if_empty): (&[&str], &[u8]) = if self.origin.net.worker().state.is_warming(db)
+                    {
+                        (&["SCAN", "0", "COUNT", "1", "KEEPSTALE", "LOCAL"], b"*2\r\n$1\r\n0\r\n*0\r\n")
+                    } else {
+                        (&["DBSIZE"], b":0\r\n")
+                    };
+                    let args = OwnedArgs::from_iter(words.iter().map(|word| word.as_bytes()));
+                    let args = args.as_args();
                     let request = Request {
-                        row,
+                        row: table::find(args).expect("a command"),
                         args,
                         db,
                         proto: Proto::Resp2,
@@ -45,7 +51,7 @@ impl Coordinator<'_> {
                         waiting: Waiting::Denied,
                     };
                     let pending = attempt.submit(request).await?;
-                    if attempt.wait_for(pending).await?.bytes != b":0\r\n" {
+                    if attempt.wait_for(pending).await?.bytes != if_empty {
                         return Ok(Err(db));
                     }
                 }

@@ -73,7 +73,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
                 visit_keys(call.db, row.command, call.args.as_args(), &mut add);
             }
             Work::Copy { wanted, dbs, .. } => {
-                dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| add(*db, key, Access::Read)));
+                dbs.iter().for_each(|db| wanted.keys.iter().for_each(|key| add(*db, key, Access::Source)));
             }
             Work::Apply(_, change) => change.keys.iter().for_each(|(db, key)| add(*db, key, Access::Replace)),
             Work::Check(..)

@@ -300,7 +300,7 @@ impl Runner {
                 let fetches = &mut self.client.request.fetches;
                 partition.load((state, worker.stats()), (db, key), now_ms, fetches);
                 partition
-                    .admit(state, (db, key), Access::Read, fetches, state.warm.write_stops())
+                    .admit(state, (db, key), Access::Source, fetches, state.warm.write_stops())
                     .map_err(|_| Answer::Refused)?;
             }
         }

@@ -7,7 +7,7 @@
 //! The guard changes a script's digest. So this node keeps the scripts, and sends EVAL for EVALSHA.
 
 use crate::command::script::{NO_SCRIPT, with_source};
-use crate::config::{Config, to_bytes};
+use crate::config::to_bytes;
 use crate::engine::error::CmdError;
 use crate::engine::table::command::{Command, Group};
 use crate::engine::table::facts::Fact;
@@ -20,7 +20,7 @@ use shoal_protocol::resp::Args;
 /// Appends the request for a `command` on keys, with the guard if it needs one.
 #[inline]
 pub(super) fn write(state: &State, command: &Command, args: Args, out: &mut Vec<u8>) {
-    if command.group == Group::Scripting && rename::concerns_scripts(&state.config) {
+    if command.group == Group::Scripting && rename::concerns_scripts(state) {
         write_script(state, command, args, out);
     } else {
         args.write_request(out);
@@ -30,7 +30,7 @@ pub(super) fn write(state: &State, command: &Command, args: Args, out: &mut Vec<
 #[cold]
 fn write_script(state: &State, command: &Command, args: Args, out: &mut Vec<u8>) {
     match source(state, command, &args[1]) {
-        Ok(source) => with_source(args, &guarded(&state.config, &source)).as_args().write_request(out),
+        Ok(source) => with_source(args, &guarded(state, &source)).as_args().write_request(out),
         // The server echoes the error, which so gets its place among the replies of a transaction.
         Err(error) => write_request(out, &[b"EVAL", b"return {err=ARGV[1]}", b"0", error.text()]),
     }
@@ -48,9 +48,9 @@ fn source(state: &State, command: &Command, called: &[u8]) -> Result<Vec<u8>, Cm
     Ok(called.to_vec())
 }
 
-fn guarded(config: &Config, source: &[u8]) -> Vec<u8> {
+fn guarded(state: &State, source: &[u8]) -> Vec<u8> {
     let (mut renamed, mut originals) = (String::new(), String::new());
-    for (own, new) in rename::for_scripts(config) {
+    for (own, new) in &rename::for_scripts(state) {
         renamed += &format!("['{own}']=true,");
         if !new.is_empty() {
             originals += &format!("['{}']='{own}',", eval::digest(&to_bytes(new)).escape_ascii());

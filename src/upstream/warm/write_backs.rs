@@ -5,8 +5,8 @@ use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Waits;
-use crate::state::warm::ALL_SERVERS;
 use crate::state::warm::write_back::{KeyAction, WriteBack};
+use crate::state::warm::{ALL_SERVERS, Promise};
 use crate::transaction::join_all;
 use crate::worker::tasks::spawn_local;
 use std::cell::{Cell, RefCell};
@@ -88,6 +88,12 @@ impl Writer {
             spawn_local(async move {
                 if !may_send || send(&writer.state, &mut write_back).await.is_none() {
                     write_back.failed_at.push(ALL_SERVERS.into());
+                }
+                if !write_back.failed_at.is_empty() {
+                    write_back.promises.iter().for_each(Promise::fail);
+                }
+                if matches!(write_back.order, KeyAction::Remove) {
+                    writer.state.warm.note_removed(write_back.db, Some(&write_back.key));
                 }
                 writer.bytes_in_flight.update(|bytes| bytes - write_back.bytes);
                 writer.ended.borrow_mut().entry(number).or_default().push(write_back);

@@ -7,7 +7,6 @@ With AGAINST=reference, redis-server-8 takes the place of the nodes.
 """
 
 import os
-import shutil
 import subprocess
 import sys
 import unittest
@@ -47,7 +46,7 @@ def on_machine(number):
 def start_node(number):
     directory = Path(f"cache{number}")
     directory.mkdir(exist_ok=True)
-    shutil.copy(stage.ROOT / "conf/sessions.conf", directory)
+    (directory / "sessions.conf").write_text(stage.sessions_conf())
     settings = dict(stage.printed("The nodes"))["conf"]
     (directory / "node.conf").write_text(settings.replace("10.0.0.1", f"10.0.0.{number}"))
     command = [os.environ["SHOAL"], "node.conf", "--workers", "1", "--cluster-lease-time", stage.LEASE_MS]

@@ -56,6 +56,6 @@ def run_tests(prepare):
     """Runs the tests of the main module. `prepare` comes before the nodes, whose leases its load could end."""
     with stage.own_network() as work:
         prepare()
-        stage.start_nodes(work, (stage.ROOT / "conf/sessions.conf").read_text())
+        stage.start_nodes(work, stage.sessions_conf())
         if not unittest.main(exit=False).result.wasSuccessful():
             sys.exit(1)

@@ -72,6 +72,7 @@ def enter_namespaces():
 def printed(heading):
     """The language and the code of each block under a heading of the page."""
     section = (ROOT / "docs/sessions.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    section = section.replace("change-me", "secret")
     return re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
@@ -89,6 +90,8 @@ def eventually(holds, what):
 
 
 def start(command, directory, **environment):
+    # This replaces the placeholder in the examples of conf/.
+    environment = {"SHOAL_CLUSTER_SECRET": "secret"} | environment
     with open(directory / "log", "w") as log:
         return subprocess.Popen(command, cwd=directory, env=os.environ | environment, stdout=log, stderr=log)
 
@@ -123,6 +126,12 @@ def start_network(work):
     subprocess.run(["mount", "--bind", work / "hosts", "/etc/hosts"], check=True)
     # Without this, the C library may take only the first address of a name from that file.
     os.environ["RESOLV_MULTI"] = "on"
+
+
+def sessions_conf():
+    """conf/sessions.conf with its rule for tombstones turned on."""
+    text = (ROOT / "conf/sessions.conf").read_text()
+    return text.replace("# cache sessions tombstone", "cache sessions tombstone")
 
 
 def start_nodes(work, template):
@@ -219,7 +228,7 @@ def own_network():
 def run_tests(classes):
     """Sets the stage and runs these test cases of the main module in their order."""
     with own_network() as work:
-        start_nodes(work, (ROOT / "conf/sessions.conf").read_text())
+        start_nodes(work, sessions_conf())
         start_sites(work)
         if not unittest.main(defaultTest=classes, exit=False).result.wasSuccessful():
             sys.exit(1)

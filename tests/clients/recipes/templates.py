@@ -45,9 +45,9 @@ FLEETING_KEY = b"symfony_check_support_time"
 
 
 def template(file):
-    text = (ROOT / file).read_text()
     if file != "README.md":
-        return text
+        return stage.sessions_conf()
+    text = (ROOT / file).read_text()
     example = text.split("## Keep sessions, pages and queues together")[1].split("```")[1]
     # The example opens no ports, which PHP's recipes and memcached's clients need.
     return f"{example}cache sessions port=6380 memcached-port=11212\ncache pages memcached-port=11213\n"
@@ -243,7 +243,7 @@ class Templates(unittest.TestCase):
         self.compare("conf/sessions.conf", intended)
 
     def test_readme(self):
-        self.compare("README.md", {"Express: late write": "nobody"})
+        self.compare("README.md", {})
 
 
 if __name__ == "__main__":

@@ -46,6 +46,27 @@ fn assert_refused(http: &Http, status: u16, why: &str) {
     http.get("/health/ready").assert_is(200, "ready");
 }
 
+/// A program that only fetches URLs gets no data and changes nothing, even if the URL names a user.
+#[test]
+fn without_a_password_only_health_and_metrics_are_served() {
+    let http = Http::at_free_port();
+    let node = harness::node(&["--admin-port", &http.port(), "--cache", "pages db=0"]);
+    run(&node, &["SET a private", "ACL SETUSER open on nopass ~* +@all", "ACL SETUSER ada on >a ~* +@all"]);
+    for http in [&http, &http.login("default:any"), &http.login("open:any")] {
+        for path in VIEWS.into_iter().chain(["/", "/api/session"]).filter(|path| *path != "/metrics") {
+            http.get(path).assert_is(401, "admin-without-password");
+        }
+        ACTIONS
+            .iter()
+            .for_each(|(path, body)| http.post(path, body).assert_is(401, "admin-without-password"));
+        http.get("/metrics").assert_is(200, "redis_db_keys");
+        http.get("/health/ready").assert_is(200, "ready");
+    }
+    http.login("ada:a").get("/api/key?key=a").assert_is(200, "private");
+    run(&node, &["CONFIG SET admin-without-password all"]);
+    http.get("/api/key?key=a").assert_is(200, "private");
+}
+
 #[test]
 fn a_password_is_needed_whenever_clients_need_one() {
     let (node, http) = node(&[]);

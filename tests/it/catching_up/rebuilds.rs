@@ -95,9 +95,10 @@ mod long {
 
     #[test]
     fn a_log_that_is_behind_stands_in_for_a_node_that_returns_without_its_disk() {
-        lose_the_copies_in_sync(Away::Stopped, |site, _| {
+        lose_the_copies_in_sync(Away::Stopped, |site, id| {
             site.hosts[1].wipe();
             site.bring_back(1);
+            site.order(&format!("CLUSTER FORGET {id} FORCE"));
         });
     }
 

@@ -101,9 +101,10 @@ fn what_concerns_data_goes_to_the_nodes() {
     let gateway = gateway(&cluster, &[]);
     let mut client = gateway.connect();
     converse(&mut client, &[("SET key 1", "+OK"), ("WAITAOF 1 1 0", "[:1 :1]")]);
-    for directive in ["maxmemory 1gb", "appendonly yes", "save '1 1'"] {
-        assert!(says(&mut client, &format!("CONFIG SET {directive}")).contains("a gateway holds no data"));
-    }
+    assert!(says(&mut client, "CONFIG SET maxmemory 1gb").contains("a gateway holds no data"));
+    assert_eq!(says(&mut client, "CONFIG SET appendfsync always"), "+OK");
+    let replies = says(&mut client, "CLUSTER EACH CONFIG GET appendfsync");
+    assert_eq!(replies.matches("always").count(), 2, "{replies}");
     let replies = client.line("CLUSTER EACH CONFIG SET maxmemory 1gb").expect("a reply");
     assert_eq!((replies.items().len(), replies.to_string().matches("+OK").count()), (4, 2), "{replies}");
 }

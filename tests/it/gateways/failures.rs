@@ -132,6 +132,7 @@ mod long {
         std::fs::remove_file(first.dir().join("shoal-cluster.redb")).expect("its metadata");
         cluster.nodes = vec![first.start_again().expect("it starts")];
         assert_eq!(says(&mut cluster.nodes[0].connect(), "SET key new"), "+OK");
+        cluster.nodes.push(member(Some(&cluster.nodes[0])));
         let get = || gateway.connect().line("GET key").map(|reply| reply.to_string()).unwrap_or_default();
         cluster.await_that("it follows", || get() == "\"new\"");
     }

@@ -82,6 +82,8 @@ pub struct Host {
     pub place: Place,
     /// Its further directives.
     pub args: Vec<String>,
+    /// Whether it has the default of `save`, instead of `save ""`.
+    pub saves_by_default: bool,
     /// The program that it runs.
     pub binary: PathBuf,
     /// The machine that it runs on, if its clock is to be set.
@@ -98,7 +100,20 @@ impl Host {
         let dir = TempDir::new().expect("a directory");
         let place = Place::new(dir.to_path_buf()).expect("free ports");
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        Some(Host { server: None, dir, place, args, binary: BINARY.into(), machine: None })
+        Some(Host {
+            server: None,
+            dir,
+            place,
+            args,
+            saves_by_default: false,
+            binary: BINARY.into(),
+            machine: None,
+        })
+    }
+
+    /// [`Host::new`] with the default of `save`.
+    pub fn saving(args: &[&str]) -> Option<Host> {
+        Some(Host { saves_by_default: true, ..Host::new(args)? })
     }
 
     fn command(&self) -> Command {
@@ -107,6 +122,7 @@ impl Host {
         command
             .args(["--workers", "2", "--enable-debug-command", "yes", "--logfile", "node.log"])
             .args(super::NO_REBUILD_DELAY)
+            .args(if self.saves_by_default { &[][..] } else { &["--save", ""] })
             .args(&self.args);
         command.env("LD_PRELOAD", library().expect("it is compiled")).env("DISK", &*self.dir);
         self.machine.iter().for_each(|machine| machine.host(&mut command));

@@ -128,7 +128,7 @@ fn a_short_break_is_resumed_and_a_long_one_is_not() {
 #[test]
 fn what_a_follower_cannot_hold_is_counted() {
     let Some(redis) = source("redis-server", &[]) else { return };
-    let node = harness::node(&["--cache", "pages", "db=1", "replicated=no"]);
+    let node = harness::node(&["--cache", "pages", "db=1", "replicated=no", "--repl-dialect", "common"]);
     let write = |name: &str| {
         let mut client = node.connect();
         for line in [
@@ -162,6 +162,37 @@ fn what_a_follower_cannot_hold_is_counted() {
         [":7", ":1", ""]
     );
     assert_eq!([read(&redis, "HGET earlyhash f"), read(&redis, "GET lateitem")], ["v", "v"]);
+}
+
+#[test]
+fn a_follower_that_tells_no_version_gets_the_ttls_of_fields() {
+    let Some(redis) = source("redis-server-8", &["--repl-rdb-channel", "no"]) else { return };
+    let node = harness::node(&[]);
+    follow(&redis, &node);
+    await_offset(&node, &redis);
+    for key in ["first", "second"] {
+        ask_node(&node, &format!("HSETEX {key} EXAT 4000000000 FIELDS 1 f v"));
+        let expiry = format!("HEXPIRETIME {key} FIELDS 1 f");
+        await_that(&node, "the TTL", || ask_node(&redis, &expiry) == "[:4000000000]");
+    }
+    assert_eq!(info(&node, "sync_full"), "2");
+}
+
+#[test]
+fn replication_stops_rather_than_leave_out_a_document_or_the_ttl_of_a_field() {
+    for (write, why) in
+        [("HSETEX k EX 1000 FIELDS 1 f v", "repl-dialect"), ("JSON.SET k $ 1", "repl-modules")]
+    {
+        let Some(redis) = source("redis-server", &[]) else { return };
+        let node = harness::node(&[]);
+        follow(&redis, &node);
+        await_offset(&node, &redis);
+        ask_node(&node, write);
+        await_that(&node, "a second full sync", || info(&node, "sync_full") != "1");
+        await_that(&node, "its end", || log(&node).matches("is disconnected").count() > 1);
+        assert!(log(&node).contains(why), "{}", log(&node));
+        assert_eq!([info(&redis, "master_link_status"), ask_node(&redis, "EXISTS k")], ["down", ":0"]);
+    }
 }
 
 #[test]

@@ -210,6 +210,18 @@ fn a_source_without_psync_is_asked_for_its_indexes() {
 }
 
 #[test]
+fn a_snapshot_with_indexes_that_are_left_out_outlasts_the_next_save() {
+    let Some(mut host) = loaded("dump.rdb", SNAPSHOT) else { return };
+    for _ in 0..2 {
+        run(host.server(), &["SAVE"]);
+        host.kill();
+        host.start();
+    }
+    assert_eq!(std::fs::read(host.dir.join("dump.rdb.original")).expect("it is kept"), SNAPSHOT);
+    assert!(!host.dir.join("dump.rdb.original.1").exists(), "its own snapshot is understood");
+}
+
+#[test]
 fn a_restore_adds_the_indexes_whose_names_are_free() {
     let Some(host) = loaded("dump.rdb", SNAPSHOT) else { return };
     run(

@@ -140,7 +140,8 @@ fn a_source_without_psync_is_asked_for_new_items() {
 #[test]
 fn a_standby_gets_the_large_values_of_all_nodes_and_a_redis_without_modules_gets_none() {
     let Some(redis) = source("redis-server", &[]) else { return };
-    let (cluster, standby) = (Cluster::start_with(2, CALM), harness::node(&[]));
+    let (cluster, standby) =
+        (Cluster::start_with(2, &[CALM, &["--repl-modules", "no"]].concat()), harness::node(&[]));
     let node = &cluster.nodes[0];
     for own in &cluster.nodes {
         fill(&mut node.connect(), &key_at(own, "doc"), &key_at(own, "filter"));

@@ -208,7 +208,11 @@ mod long {
 
     #[test]
     fn a_standby_with_the_same_limits_holds_a_site_that_evicts() {
-        let full = [CALM, &["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"]].concat();
+        let full = [
+            CALM,
+            &["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru", "--import-allow-eviction", "yes"],
+        ]
+        .concat();
         let (site, standby) = (Cluster::start_with(3, &full), Cluster::start_with(3, &full));
         let mut client = site.nodes[0].connect();
         client.line("CACHE SET pages db=1 maxmemory=2mb").expect("a reply");

@@ -27,6 +27,7 @@ impl Image {
         let text = include_str!("../../../Dockerfile").replace("\\\n", "");
         let (_, stage) = text.rsplit_once("\nFROM ").expect("two stages");
         let (mut user, mut dir, mut env, mut entry_point, mut health_check) = ("", "", "", "", "");
+        let mut volume = "";
         for line in stage.lines().skip(1).filter(|line| !line.starts_with('#')) {
             match line.split_once(' ').expect("an instruction") {
                 ("RUN", script) => drop(machine.run(script)),
@@ -37,12 +38,14 @@ impl Image {
                 },
                 ("USER", name) => user = name,
                 ("WORKDIR", path) => dir = path,
+                ("VOLUME", path) => volume = path,
                 ("ENV", variables) => env = variables,
                 ("ENTRYPOINT", list) => entry_point = list,
                 ("HEALTHCHECK", list) => health_check = list,
                 (other, _) => assert_eq!(other, "EXPOSE"),
             }
         }
+        assert_eq!(volume, dir, "the keys must outlast the container's own files");
         let enter = format!("cd {dir}; exec setpriv --reuid {user} --regid {user} --clear-groups env {env}");
         Some(Image { machine, enter, entry_point: words(entry_point), health_check: words(health_check) })
     }

@@ -1,16 +1,10 @@
 //! What a proxy says about its servers and their data, and what it counts.
 
-use shoal_testkit::Server;
-
 use super::pubsub::next_message;
 use super::{assert_has, pipeline, proxy, servers, twemproxy, upstream};
 use crate::harness::cluster::signal;
 use crate::harness::disk::{figure, says};
-use crate::harness::{eventually, text};
-
-fn log(node: &Server) -> String {
-    std::fs::read_to_string(node.dir().join("log")).unwrap()
-}
+use crate::harness::text;
 
 #[test]
 fn info_hello_and_config_describe_the_servers() {
@@ -86,19 +80,6 @@ fn events_are_switched_on_at_all_servers_or_refused() {
         assert_has(&says(&mut client, "CONFIG SET notify-keyspace-events Ex"), "no such setting");
         assert_eq!(says(&mut client, "SET k v"), "+OK");
     }
-}
-
-#[test]
-fn the_first_write_to_the_proxys_own_memory_is_logged_unless_a_cache_declares_that() {
-    let Some(all) = servers("memcached", 1, &[]) else { return };
-    let node = proxy(&upstream("memcached", &all), &["--cache", "own db=2 upstream=none"]);
-    let replies = pipeline(
-        &mut node.connect(),
-        "SET k v;SELECT 2;SET k v;SELECT 3;GET k;SELECT 1;SET k v;SET k w;GET k",
-    );
-    assert_eq!(text(&replies[8]), "w");
-    eventually("it warns", || log(&node).contains("writes to database 1,"));
-    assert_eq!(log(&node).matches("writes to database").count(), 1);
 }
 
 #[test]

@@ -48,7 +48,9 @@ fn a_member_with_data_starts_alone_only_on_purpose() {
 
 #[test]
 fn a_member_without_data_is_new_once_its_metadata_is_removed() {
-    let Some((mut host, _)) = founder(&[], &[]) else { return };
+    let Some((mut host, other)) = founder(&[], &[]) else { return };
+    // It would call this node back.
+    drop(other);
     host.kill();
     fs::write(host.dir.join(METADATA), "").expect("written");
     assert!(host.refuses_to_start().contains("empty or damaged"), "{}", host.log());

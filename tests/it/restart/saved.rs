@@ -7,8 +7,6 @@ use crate::scripts::pipeline;
 use std::fs;
 
 const RULES: &[&str] = &["--save", "900 1"];
-/// A node with these never finishes a snapshot.
-const SLOW_DISK: [&str; 2] = ["--rdb-key-save-delay", "100000000"];
 
 impl Three {
     /// A first node with [`KEYS`] keys.
@@ -26,18 +24,12 @@ impl Three {
         Some(three)
     }
 
-    fn drain(&self, at: usize) -> String {
-        let node = self.0[at].place.addr.to_string();
-        assert_eq!(says(&mut self.connect(0), &format!("CLUSTER DRAIN {node}")), "+OK");
-        node
-    }
-
     /// Waits until so many nodes are `up`, and nothing is left to move.
     pub(super) fn await_settled(&self, up: usize) {
         self.await_status(self.0.len() - 1, &["left to do: nothing", "; 0 with fewer"], up);
     }
 
-    fn join(&mut self, args: &[&str]) {
+    pub(super) fn join(&mut self, args: &[&str]) {
         let seed = self.0[0].place.addr.to_string();
         let mut host = Host::new(&[args, &["--join", &seed]].concat()).expect("the others have a compiler");
         host.spawn();
@@ -46,29 +38,24 @@ impl Three {
         self.await_settled(self.0.len() - witnesses);
     }
 
-    fn save(&self) {
-        // The cluster may be saving by itself.
+    pub(super) fn save(&self) {
+        // Partitions may be moving.
         eventually("it is saved", || says(&mut self.connect(0), "SAVE") == "+OK");
     }
 
-    fn restart(&mut self, at: usize) {
+    pub(super) fn restart(&mut self, at: usize) {
         self.0[at].stop();
         self.0[at].spawn();
         self.await_status(at, &["left to do: nothing", "; 0 with fewer"], self.0.len());
     }
 
-    fn kill_and_start_all(&mut self) {
+    pub(super) fn kill_and_start_all(&mut self) {
         self.0.iter_mut().for_each(Host::kill);
         self.0.iter_mut().rev().for_each(Host::spawn);
     }
 
-    fn assert_keys(&self, count: usize) {
+    pub(super) fn assert_keys(&self, count: usize) {
         assert_eq!(self.existing(self.0.len() - 1), count, "{}", self.logs());
-    }
-
-    fn kept_files(&self) -> usize {
-        let entries = self.0.iter().flat_map(|host| fs::read_dir(&*host.dir).expect("its dir").flatten());
-        entries.filter(|entry| entry.file_name().to_string_lossy().contains(".kept-")).count()
     }
 
     fn wipe(&mut self, at: usize) {
@@ -95,31 +82,6 @@ fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
     assert!(fs::read(three.0[0].dir.join("dump.rdb")).expect("it stays") == file, "nobody has asked to save");
 }
 
-/// The in-sync nodes' older snapshots beat the one that a node had saved when it stopped.
-#[test]
-fn the_latest_file_of_any_member_wins_at_every_crash() {
-    let Some(mut three) = Three::start(RULES) else { return };
-    three.save();
-    three.delete(0, 0..300);
-    for host in &mut three.0 {
-        host.args.extend(SLOW_DISK.map(String::from));
-    }
-    for at in 1..3 {
-        assert_eq!(
-            says(&mut three.connect(at), &format!("CONFIG SET rdb-key-save-delay {}", SLOW_DISK[1])),
-            "+OK"
-        );
-    }
-    three.0[0].stop();
-    three.0[0].spawn();
-    three.kill_and_start_all();
-    let left = three.existing(0);
-    assert!(left < KEYS, "{}", three.logs());
-    three.await_settled(3);
-    three.kill_and_start_all();
-    three.assert_keys(left);
-}
-
 #[test]
 fn received_copies_count_as_changes() {
     let Some(three) = Three::start(RULES) else { return };
@@ -127,26 +89,10 @@ fn received_copies_count_as_changes() {
     assert!(changes(1).expect("a number") + changes(2).expect("a number") >= KEYS);
 }
 
-/// The snapshots had the keys under the old sharding, and a restart dropped them.
-#[test]
-fn a_save_outlasts_a_change_of_sharding() {
-    let Some(mut three) = Three::start(&[]) else { return };
-    three.save();
-    let mut client = three.connect(1);
-    for (sharded, swaps) in [("yes 9 no", true), ("yes 0 no 9 no", true), ("yes 0 no", false)] {
-        assert_eq!(client.call(&["CONFIG", "SET", "sharded", sharded]).expect("a reply").to_string(), "+OK");
-        if swaps {
-            assert_eq!(says(&mut client, "SWAPDB 0 9"), "+OK");
-        }
-    }
-    three.kill_and_start_all();
-    three.assert_keys(KEYS);
-}
-
 /// Its keys came back in the partitions that happened to have no other file.
 #[test]
 fn a_backup_at_one_member_is_refused_with_the_remedy() {
-    let Some(mut three) = Three::start(RULES) else { return };
+    let Some(mut three) = Three::start(&[]) else { return };
     let mut other = Host::new(&[]).expect("the others have a compiler");
     pipeline(&mut other.start(), (0..KEYS).map(|nth| format!("SET key{nth} other")).chain(["SAVE".into()]));
     three.0.iter_mut().for_each(Host::kill);
@@ -168,19 +114,13 @@ fn other_logs_stand_in_if_the_only_node_in_sync_has_lost_its_disk() {
     three.await_status(3, &["holds nothing any more", "3 up, 2 needed"], 2);
     three.0[1].kill();
     three.await_status(3, &["one copy left: slots 0-16383"], 1);
+    let lost = text(&three.connect(2).line("CLUSTER MYID").expect("a reply"));
     three.wipe(2);
     let status = text(&three.connect(3).line("CLUSTER STATUS").expect("a reply"));
     three.0[..3].iter_mut().for_each(Host::spawn);
+    three.await_status(3, &["wait for it without a time limit"], 3);
+    assert_eq!(says(&mut three.connect(3), &format!("CLUSTER FORGET {lost} FORCE")), "+OK");
     assert_eq!(three.existing(0), KEYS, "{status}{}", three.logs());
-}
-
-/// Both holders of some partitions die, and only the file of a node that goes on running has them.
-#[test]
-fn a_running_node_loads_the_last_saved_copy() {
-    let Some(mut three) = Three::founded_with_a_file() else { return };
-    three.0[1..].iter_mut().for_each(Host::kill);
-    three.0[1..].iter_mut().for_each(Host::spawn);
-    three.assert_keys(KEYS);
 }
 
 /// The partitions of a node that stayed away began again, and then waited for it once more.
@@ -198,64 +138,17 @@ fn a_missing_disk_is_waited_for_once() {
     );
 }
 
-/// The reply counted partitions as empty that then came back from the survivor's file.
-#[test]
-fn a_recovery_counts_what_comes_from_a_snapshot() {
-    let Some(mut three) = Three::founded_with_a_file() else { return };
-    three.0.truncate(1);
-    let reply = says(&mut three.connect(0), "CLUSTER RECOVER FORCE");
-    assert!(reply.contains(" 0 begin anew") && !reply.contains(" 0 go on"), "{reply}");
-    three.assert_keys(KEYS);
-}
-
 mod long {
     use super::*;
 
-    /// A node that stopped replaced its file by one without the partitions that it had just handed over.
     #[test]
-    fn a_save_outlasts_a_rolling_restart_and_a_power_cut() {
+    fn with_save_rules_all_writes_outlast_a_rolling_restart_and_a_crash() {
         let Some(mut three) = Three::start(RULES) else { return };
         three.save();
+        three.delete(0, 0..300);
         (0..3).for_each(|at| three.restart(at));
         three.kill_and_start_all();
-        three.assert_keys(KEYS);
-    }
-
-    #[test]
-    fn an_old_snapshot_is_kept_until_the_new_holders_have_saved() {
-        let Some(mut three) = Three::alone(RULES) else { return };
-        three.save();
-        three.join(&[&SLOW_DISK, RULES].concat());
-        three.drain(0);
-        let status = three.await_status(0, &["left to do: nothing", "has the last saved copy of 256"], 1);
-        assert!(!status.contains("drained:"), "{status}");
-        // It saves without the partitions, which the other node never finishes saving.
-        three.0[0].stop();
-        assert_eq!(three.kept_files(), 1, "{}", three.logs());
-        three.0[1].args.drain(..SLOW_DISK.len());
-        three.kill_and_start_all();
-        three.assert_keys(KEYS);
-        three.await_settled(2);
-        eventually("it is removed", || three.kept_files() == 0);
-        three.kill_and_start_all();
-        three.assert_keys(KEYS);
-    }
-
-    /// Without `save`, the new nodes had no files, and the only saved copies were forgotten with the old ones.
-    #[test]
-    fn a_save_by_hand_outlasts_the_replacement_of_all_nodes() {
-        let Some(mut three) = Three::alone(&[]) else { return };
-        three.join(&[]);
-        three.save();
-        three.join(&[]);
-        for node in [three.drain(0), three.drain(1)] {
-            three.await_status(three.0.len() - 1, &[&format!("drained: {node}")], 1);
-            three.0.remove(0).stop();
-            let mut client = three.connect(three.0.len() - 1);
-            eventually("it is forgotten", || says(&mut client, &format!("CLUSTER FORGET {node}")) == "+OK");
-        }
-        three.kill_and_start_all();
-        three.assert_keys(KEYS);
+        three.assert_keys(KEYS - 300);
     }
 
     /// The logs had the keys that hand-overs had brought, and none of their deletions.

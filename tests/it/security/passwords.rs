@@ -85,7 +85,7 @@ fn a_lone_node_asks_for_the_password_after_a_restart_or_restore_and_loses_nothin
         assert_eq!(says(&mut direct, "EXISTS theirs changed"), ":2");
         site.run("CACHE SET pages upstream-auth=old-password");
         assert_eq!(in_cache(site.client(0), "INCR theirs"), ":2");
-        until("the server learns of the write", || says(&mut direct, "EXISTS changed") == ":0");
+        until("the server learns of the write", || says(&mut direct, "GET changed") == r#""7""#);
 
         let (target, mut restore) = (harness::node(&[]), harness::command());
         restore.arg("restore").arg(site.places[0].dir.join("dump.rdb")).arg(target.resp_addr().to_string());

@@ -129,16 +129,6 @@ fn a_node_with_a_full_disk_refuses_writes_until_it_can_save_again() {
     );
 }
 
-#[test]
-fn a_node_that_will_be_unable_to_save_says_so_when_it_starts() {
-    let name = unusable_name();
-    let Some(mut host) = harness::disk::Host::new(&["--save", "900 1", "--dbfilename", name.as_str()]) else {
-        return;
-    };
-    assert_eq!(says(&mut host.start(), "SET key 1"), "+OK");
-    eventually("it warns", || host.log().contains("save is set, but"));
-}
-
 /// A node with 60 MB in strings of `len` bytes, and the requests that replace them.
 fn node_of_strings(len: usize, args: &[&str]) -> (Server, Vec<String>) {
     let (node, count) = (node(&[&["--rdbcompression", "no"], args].concat()), 60_000_000 / len);

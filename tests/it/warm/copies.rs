@@ -152,7 +152,7 @@ fn a_blocked_move_fetches_a_destination_that_was_evicted() {
     waiter.send(&["BLMOVE", "from", "to", "LEFT", "RIGHT", "0"]).expect("it is connected");
     eventually("it waits", || says(&mut client, "INFO clients").contains("blocked_clients:1"));
     run(&node, &["CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"]);
-    eventually("the key is evicted", || says(&mut client, "DBSIZE") == ":0");
+    eventually("the key is evicted", || super::arrived(&node) == 0);
     run(&node, &["CONFIG SET maxmemory 0", "RPUSH from b"]);
     assert_eq!(waiter.recv().expect("a reply").to_string(), r#""b""#);
     await_sync(from_ref(&node));
@@ -171,7 +171,8 @@ fn copies_that_fail_outlast_a_restart() {
         await_rewrite(&mut host.start());
         fill(host.server());
         relay.set(Mode::Dead);
-        run(host.server(), &["LPOP list", "DEL hash", "EXPIRE set 1000", last]);
+        assert_eq!(says(&mut host.server().connect(), "DEL hash") == ":1", appendonly == "yes");
+        run(host.server(), &["LPOP list", "EXPIRE set 1000", last]);
         assert_eq!(["writes_pending", "in_sync"].map(|name| figure(host.server(), name)), [3.0, 0.0]);
         host.kill();
         relay.set(Mode::Open);

@@ -61,7 +61,7 @@ fn crash(hosts: &mut [Host]) {
 fn await_status(hosts: &[Host]) {
     let is_settled = |host: &Host| {
         (hosts.len() == 1 || host.sees_at_rest(hosts.len()))
-            && says(&mut host.server().connect(), "DBSIZE").starts_with(':')
+            && says(&mut host.server().connect(), "SCAN 0 COUNT 1000000 KEEPSTALE LOCAL").starts_with('[')
     };
     eventually_within(Duration::from_secs(60), "the nodes serve", || hosts.iter().all(is_settled));
 }

@@ -1,7 +1,7 @@
 //! Warm mode with races, and with old servers and nodes that fail.
 
 use super::relay::{Mode, Relay};
-use super::{PATIENT, ask, check, figure, memcached, node, set_upstream, upstream};
+use super::{PATIENT, ask, assert_refused, check, figure, memcached, node, set_upstream, upstream};
 use crate::harness::cluster::{Cluster, key_at, member_with};
 use crate::harness::disk::{Host, await_rewrite, says};
 use crate::harness::{self, eventually};
@@ -53,7 +53,7 @@ fn a_failing_server_costs_only_its_own_keys() {
         set_upstream(&node, &upstream("memcached", &[relay.addr, good.memcached_addr()]));
         relay.set(mode);
         eventually("the other server is read", || ask(&node, "get bad good") == "VALUE good 0 3|old|END");
-        assert_eq!(ask(&node, "add bad 0 0 1|x|delete bad|get bad"), "STORED|DELETED|END");
+        assert_eq!(ask(&node, "set bad 0 0 1|x|get bad none"), "STORED|VALUE bad 0 1|x|END");
         assert!(figure(&node, "fetch_errors") >= 2.0);
     }
 }
@@ -64,7 +64,8 @@ fn a_removal_that_fails_outlasts_eviction_and_expiry_and_is_made_up() {
     let node = node("memcached", &[relay.addr]);
     let mut client = node.connect();
     relay.set(Mode::Dead);
-    check(&mut client, &[("DEL deleted", ":0"), ("SET expired new PX 1", "+OK"), ("SET evicted new", "+OK")]);
+    assert_refused(&node, "DEL deleted", "has missed a deletion");
+    check(&mut client, &[("SET expired new PX 1", "+OK"), ("SET evicted new", "+OK")]);
     check(&mut client, &[("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1", "+OK")]);
     eventually("all keys are gone", || says(&mut client, "DBSIZE") == ":0");
     check(&mut client, &[("CONFIG SET maxmemory 0", "+OK")]);
@@ -85,12 +86,8 @@ fn a_server_that_misses_too_much_is_abandoned() {
         check(&mut client, &[("CONFIG SET upstream-distribution all", "+OK")]);
         relay.set(Mode::Dead);
         let keys: String = (0..2000).map(|n| format!(" {{a}}{n}")).collect();
-        assert!(
-            !client
-                .line(&if is_flush { "FLUSHDB".into() } else { format!("DEL{keys}") })
-                .expect("a reply")
-                .is_error()
-        );
+        let request = if is_flush { "FLUSHDB".into() } else { format!("DEL{keys}") };
+        assert_refused(&node, &request, "has missed a deletion");
         eventually("it is abandoned", || figure(&node, "servers_abandoned") == 1.0);
         eventually("nothing else is remembered", || figure(&node, "removals_pending") == 0.0);
         relay.set(Mode::Open);
@@ -117,7 +114,7 @@ fn a_removal_that_fails_outlasts_a_restart() {
         let mut client = host.start();
         await_rewrite(&mut client);
         relay.set(Mode::Dead);
-        check(&mut client, &[("DEL k", ":0")]);
+        assert_eq!(says(&mut client, "DEL k") == ":0", appendonly == "yes");
         assert!(!client.line(last).expect("a reply").is_error());
         await_rewrite(&mut client);
         host.kill();

@@ -12,7 +12,9 @@ fn a_server_that_refuses_a_flush_keeps_its_keys() {
     let old = redis();
     let node = node("redis", &[old.resp_addr()]);
     run(&old, &["SET precious 1", "ACL SETUSER default -flushdb"]);
-    run(&node, &[COPY, "FLUSHDB", "SET new 1"]);
+    run(&node, &[COPY]);
+    super::assert_refused(&node, "FLUSHDB", "has missed a deletion");
+    run(&node, &["SET new 1"]);
     eventually("it is abandoned", || figure(&node, "servers_abandoned") == 1.0);
     assert_eq!(figure(&node, "in_sync"), 0.0);
     check(&mut node.connect(), &[("GET precious", "nil")]);

@@ -42,9 +42,10 @@ fn what_cannot_be_fetched_stays(nodes: &[Server], old: &Server) {
         assert!(replies[0].value.starts_with(b"upstream: "));
     }
     run(old, &["ACL SETUSER default +@all"]);
+    assert_eq!(super::arrived(&nodes[0]), 0);
     check(
         &mut nodes[0].connect(),
-        &[("DBSIZE", ":0"), ("LREM jobs 0 z", ":0"), ("SETNX n 1", ":0"), ("EXPIREAT n 4000000000", ":1")],
+        &[("LREM jobs 0 z", ":0"), ("SETNX n 1", ":0"), ("EXPIREAT n 4000000000", ":1")],
     );
     check(&mut old.connect(), &[("LLEN jobs", ":2"), ("GET n", r#""5""#), ("EXPIRETIME n", ":4000000000")]);
 }
@@ -135,6 +136,8 @@ fn a_confirmed_removal_is_not_repeated_even_after_a_restart() {
         "all",
         "--upstream-timeout",
         "8000",
+        "--upstream-writes",
+        "remove",
         "--upstream",
         "memcached",
         &first,

@@ -5,7 +5,6 @@ use super::{
     COPY, PATIENT, assert_refused, await_sync, check, evict, figure, node, redis, run, set_upstream, upstream,
 };
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 use std::slice::from_ref;
 
@@ -56,8 +55,7 @@ mod long {
         drop(cluster.nodes.pop());
         relay.set(Mode::Open);
         let (get, left) = (format!("MGET {}", keys.join(" ")), r#"["old" "old" nil nil]"#);
-        cluster
-            .await_that("the others take over", || says(&mut cluster.nodes[0].connect(), "DBSIZE") == ":0");
+        cluster.await_that("the others take over", || crate::warm::arrived(&cluster.nodes[0]) == 0);
         await_sync(&cluster.nodes);
         check(&mut old.connect(), &[(&get, left), (&format!("EXPIRETIME {}", keys[1]), ":4000000000")]);
         check(&mut cluster.nodes[0].connect(), &[(&get, left)]);

@@ -85,7 +85,8 @@ fn the_pending_writes_of_a_snapshot_undo_no_later_writes() {
     let Some(mut host) = start(PERSISTENCE[0], relay.addr, "copy") else { return };
     run(host.server(), &["SET {k}deleted 1"]);
     relay.set(Mode::Dead);
-    run(host.server(), &["DEL {k}deleted", "SET {k}set 1", "SAVE"]);
+    assert_refused(host.server(), "DEL {k}deleted", "has missed a deletion");
+    run(host.server(), &["SET {k}set 1", "SAVE"]);
     relay.set(Mode::Open);
     run(host.server(), &["MSET {k}deleted 2 {k}set 2"]);
     await_sync(from_ref(host.server()));
@@ -116,7 +117,7 @@ fn edited_settings_are_checked_like_a_change_at_run_time() {
         let old = redis();
         let (address, port) = (old.resp_addr(), old.resp_addr().port());
         let Some(mut host) = start(persistence, address, "remove") else { return };
-        let warm = format!("--upstream-timeout 8000 --upstream redis {address}");
+        let warm = format!("--upstream-timeout 8000 --upstream-writes remove --upstream redis {address}");
         let proxy = format!("{warm} --upstream-mode proxy");
         run(&old, &["SET deleted 1"]);
         run(host.server(), &["SET written 1"]);

@@ -68,7 +68,7 @@ impl Server {
         })
     }
 
-    /// Starts the Shoal at `binary` with additional directives in `args`.
+    /// Starts the Shoal at `binary` without persistence, with additional directives in `args`.
     pub fn shoal(binary: &Path, args: &[&str]) -> io::Result<Server> {
         retry(|| {
             let (port, other) = (free_port()?, free_port()?);
@@ -76,7 +76,7 @@ impl Server {
             let mut command = Command::new(binary);
             command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
             command.args(["--memcached-port", &other.to_string(), "--enable-debug-command", "yes"]);
-            command.args(args).current_dir(&*dir).env("NO_COLOR", "1");
+            command.args(["--save", ""]).args(args).current_dir(&*dir).env("NO_COLOR", "1");
             command.stdout(File::create(dir.join(LOG))?);
             Server::spawn(command, dir, Some(local(port)), Some(local(other)))?.ready()
         })
@@ -245,7 +245,7 @@ impl Place {
         Ok(Place { addr: local(free_port()?), cluster_port: free_port()?, dir })
     }
 
-    /// Adds the directives for this place to a `command` that runs Shoal.
+    /// Adds the directives for this place to a `command` that runs Shoal. Unlike [`Server::shoal`], this leaves `save` as it is.
     pub fn tell(&self, command: &mut Command) {
         command.args(["--bind", &self.addr.ip().to_string(), "--port", &self.addr.port().to_string()]);
         command.args(["--memcached-port", "0", "--cluster-port", &self.cluster_port.to_string()]);

@@ -33,7 +33,7 @@ pub(crate) fn offers(client: &Client, row: &Row) -> bool {
 pub(crate) fn call(context: &mut RequestContext, args: Args) -> Flow {
     // Clients must find a master while its own are paused.
     context.client.is_unpaused = true;
-    let own = rename::resolve(&context.state.config, args).ok().flatten();
+    let own = rename::resolve(context.state, args).ok().flatten();
     let request = own.as_ref().map_or(args, OwnedArgs::as_args);
     let container = request.get(0).and_then(table::by_name);
     let refusal = match (container, table::find_any_count(request)) {

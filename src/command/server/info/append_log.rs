@@ -1,17 +1,20 @@
 //! The lines of INFO persistence about the append-only log.
 
 use super::line;
-use crate::config::id;
+use crate::command::cluster::disks;
 use crate::state::State;
 use std::time::Duration;
 
 pub(super) fn write(state: &State, text: &mut Vec<u8>) {
-    let (status, is_on) = (state.log.status.lock().clone(), state.config.flag(id::APPENDONLY));
+    let (status, is_on) = (state.log.status.lock().clone(), disks::has_log(state));
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     let outcome = |is_ok| if is_ok { "ok" } else { "err" };
     line(text, "aof_enabled", u8::from(is_on));
-    // A client that has asked for a rewrite waits for this to be 0.
-    line(text, "aof_rewrite_in_progress", u8::from(status.rewriting_since.is_some() || status.is_scheduled));
+    // A client that has asked for a rewrite, or has turned the log on, waits for this to be 0.
+    let is_rewriting = status.rewriting_since.is_some()
+        || status.is_scheduled
+        || disks::logs_to_come(state, disks::is_log_ordered(state)) > 0;
+    line(text, "aof_rewrite_in_progress", u8::from(is_rewriting));
     line(text, "aof_rewrite_scheduled", 0);
     line(text, "aof_last_rewrite_time_sec", seconds(status.last_rewrite));
     line(text, "aof_current_rewrite_time_sec", seconds(status.rewriting_since.map(|since| since.elapsed())));

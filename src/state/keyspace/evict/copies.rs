@@ -10,7 +10,6 @@ use crate::config::id;
 use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::caches::members;
-use crate::state::snapshots::has_rules;
 use crossbeam::atomic::AtomicCell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -194,7 +193,7 @@ fn room_by_settings(state: &State, claim: Claim) -> u64 {
 }
 
 fn room_with_headroom(state: &State, claim: Claim) -> u64 {
-    let on_disk = state.cluster.disk.free_bytes().filter(|_| state.log.is_on() || has_rules(&state.config));
+    let on_disk = state.cluster.disk.free_bytes().filter(|_| state.log.is_on());
     if on_disk.is_none() && !Scope::is_any_limited(state) {
         return u64::MAX;
     }

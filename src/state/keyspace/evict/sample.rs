@@ -1,19 +1,20 @@
 //! Finds the entries to evict.
 //!
 //! As in Redis, a few entries are sampled, the best candidates are kept in a small pool across calls, and the best of the pool
-//! is evicted. The samples are neighbours in the table of one partition, chosen at random, so that the processor fetches them
-//! all at once. If a partition has too few entries, the next ones are sampled as well, so this works whether memory is used by
-//! few keys or by many.
+//! is evicted. The samples are neighbours in the table of one partition, so that the processor fetches them all at once. That
+//! partition is drawn in proportion to its entries (`weights.rs`). If it has too few, others are sampled as well, so this works
+//! whether memory is used by few keys or by many.
 //!
 //! Invariant: all candidates of a pool have the same policy, as the scores of different ones cannot be compared.
 
 use super::model::Sampler;
 use super::scope::{Policy, Ranking, Scope};
+use super::weights::Weights;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
 use crate::state::keyspace::access::AccessClock;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
 use crate::store::hasher::hash;
@@ -24,6 +25,8 @@ use smallvec::SmallVec;
 const POOL: usize = 16;
 /// The number of entries sampled for each one that `maxmemory-samples` requests: neighbours cost little.
 const NEIGHBOURS: usize = 2;
+/// How many partitions are drawn before the others are searched in their order.
+const DRAWS: usize = 64;
 
 /// A candidate for eviction, identified by its key's hash. Storing long keys would use up the memory that
 /// eviction is to free, and another key with the same hash may be evicted just as well.
@@ -48,6 +51,7 @@ pub(super) struct Pool {
     pub candidates: Vec<Candidate>,
     /// Present once an adaptive policy has sampled.
     pub sampler: Option<Box<Sampler>>,
+    weights: Weights,
 }
 
 /// The keys of a database in a partition, or their remains.
@@ -95,14 +99,22 @@ pub(super) fn fill(
     let mut wanted = state.config.size(id::MAXMEMORY_SAMPLES).max(1) * NEIGHBOURS;
     let home = if let Scope::Cache(db) = scope { state.keyspace.sharding().home(db) } else { None };
     let start = home.unwrap_or_else(|| rng.u8(..));
+    let (draws, steps) = if home.is_some() { (0, 1) } else { (DRAWS, PARTITIONS) };
+    if home.is_none() {
+        pool.weights.refresh(state, scope, now_ms);
+    }
+    let mut visited = *barren;
     let mut has_seen_all = true;
     // The first sample decides the policy.
     let mut decided = None;
-    for step in 0..=if home.is_some() { 0 } else { u8::MAX } {
-        let number = start.wrapping_add(step);
-        if barren.contains(number) {
-            continue;
-        }
+    for turn in 0..draws + steps {
+        let number = if turn < draws {
+            pool.weights.draw(rng)
+        } else {
+            Some(start.wrapping_add((turn - draws) as u8))
+        };
+        let Some(number) = number.filter(|number| !visited.contains(*number)) else { continue };
+        visited.insert(number);
         let Some(mut partition) = state.keyspace.try_enter(number) else {
             has_seen_all = false;
             continue;

@@ -8,16 +8,17 @@ mod checks;
 mod upkeep;
 
 use super::Partition;
-use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::keyspace::access::Recorder;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::stats::WorkerStats;
-use crate::state::warm::notes::{Emit, Flushing, Notes};
+use crate::state::warm::listing::Source;
+use crate::state::warm::notes::{Emit, Flushing, Notes, is_abandoned};
 use crate::state::warm::plan::{Phase, Plan};
 use crate::state::warm::record::Record;
 use crate::state::warm::write_back::{Change, Flush};
 use crate::state::warm::{Access, Fetch, Fetches, Job, Promise, Refusal, WriteStops};
+use crate::state::{State, unix_ms};
 use crate::store::attachment::{Attachment, Lock, Tags};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
@@ -83,23 +84,20 @@ impl Partition {
             Phase::Off | Phase::Ended => Ok(()),
             // The request was admitted or forwarded just before the mode changed.
             Phase::Proxy => Err(Refusal::Switching),
-            Phase::Warm if access != Access::Read && stops.is_switching(db) => Err(Refusal::Switching),
-            // A failed fetch from a memcached counts as a miss, unless the value was found and did not fit in memory. Even then
-            // a write goes on, as it may be an invalidation.
-            Phase::Warm if !is_redis => match fetches.failure(db, key) {
-                Some(why @ Refusal::NoRoom) if access == Access::Read && !self.knows(db, key) => Err(why),
-                _ => Ok(()),
-            },
-            Phase::Warm if access != Access::Read && stops.is_far_behind => Err(Refusal::FarBehind),
+            Phase::Warm if access.writes() && stops.is_switching(db) => Err(Refusal::Switching),
+            Phase::Warm if access.writes() && is_redis && stops.is_far_behind => Err(Refusal::FarBehind),
             Phase::Warm => {
-                // A key of a snapshot may be read unchecked, but no write must build on it.
-                let needs_value = || match access {
-                    Access::Read => !self.knows(db, key),
-                    Access::Update => !self.knows(db, key) || self.awaits_check(db, key),
+                let needs_value = |why| match access {
+                    // A memcached that fails must stop neither reads nor invalidations.
+                    Access::Read if !is_redis && why != Refusal::NoRoom => false,
+                    Access::Delete if !is_redis => false,
+                    Access::Read | Access::Source => !self.knows(db, key),
+                    // A key of a snapshot may be read unchecked, but no write must build on it.
+                    Access::Update | Access::Delete => !self.knows(db, key) || self.awaits_check(db, key),
                     Access::Replace => false,
                 };
                 match fetches.failure(db, key) {
-                    Some(why) if needs_value() => Err(why),
+                    Some(why) if needs_value(why) => Err(why),
                     _ => Ok(()),
                 }
             }
@@ -175,6 +173,21 @@ impl Partition {
             || self.warm.get(&db).and_then(|notes| notes.sources(key)).is_some_and(<[_]>::is_empty)
     }
 
+    /// Whether a request for `key` would ask this `server` for it, as it is missing here.
+    pub(crate) fn would_fetch(&self, db: usize, key: &[u8], server: &Source) -> bool {
+        !self.knows(db, key)
+            && self.warm.get(&db).is_none_or(|notes| {
+                !is_abandoned(&notes.abandoned, &server.name)
+                    && notes.sources(key).is_none_or(|sources| sources.contains(&server.id))
+            })
+    }
+
+    /// Whether `key` has a value here that has not expired.
+    pub(crate) fn has_live(&self, db: usize, key: &[u8]) -> bool {
+        let entry = self.dbs[db].find(hash(key), key);
+        entry.is_some_and(|entry| !entry.is_placeholder() && !entry.is_expired(unix_ms()))
+    }
+
     /// The fetch that may have a value for `key`, which is started if there is none.
     fn fetch(&mut self, state: &State, db: usize, key: &[u8], fetches: &Fetches) -> Option<Arc<Fetch>> {
         if !self.is_led() || self.notes(state, db).plan.phase != Phase::Warm {
@@ -222,8 +235,8 @@ impl Partition {
             }
             notes.invalidate_fetch(key);
             let (earlier, promises) = notes.tentative.keys.remove(key).unzip();
-            // A transaction or script has one reply, so one promise is enough.
-            let promises = promises.filter(|all| !all.is_empty()).unwrap_or_else(|| Vec::from_iter(promise));
+            // A transaction or script has one reply, so the promise of its last change is enough.
+            let promises = promise.map(|last| vec![last]).or(promises).unwrap_or_default();
             notes.tentative.keys.insert(key.into(), (change.after(earlier), promises));
         });
         match &mut self.uncommitted {

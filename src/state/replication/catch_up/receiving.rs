@@ -13,6 +13,7 @@ use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::log::item::Item;
 use crate::state::replication::{Head, Role};
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The most slices of survey work that are done for one batch of queries.
 const SLICES_PER_BATCH: usize = 64;
@@ -124,7 +125,10 @@ impl Partition {
                 // history does not show that, so only a comparison finds them.
                 let lacks_stale = own.restored.is_some_and(|restored| restored.behind_since_ns.is_none())
                     && state.caches.all().iter().any(|cache| cache.stale_ms > 0);
-                let common = if lacks_stale { None } else { own.history.last_common(spans) };
+                // After a fork of the metadata, other entries may have had the same numbers.
+                let may_have_forked = own.restored.is_some() && state.cluster.has_forked.load(Relaxed);
+                let common =
+                    if lacks_stale || may_have_forked { None } else { own.history.last_common(spans) };
                 let keys = common.and_then(|common| own.history.changed_after(common));
                 let keys = keys.filter(|keys| name_bytes(keys) <= MAX_NAME_BYTES);
                 Some(Answer::History {

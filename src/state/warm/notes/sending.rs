@@ -132,7 +132,7 @@ impl Notes {
         if !pending.failed_at.is_empty() {
             pending.start_over();
             // A client waits for a slow server only once.
-            pending.promises.clear();
+            pending.promises.drain(..).for_each(|promise| promise.fail());
             pending.failures = pending.failures.saturating_add(1);
             pending.doubt = Doubt::Raised;
             pending.retry_ms = if write_back.bytes > LARGE_BYTES { now_ms + LARGE_RETRY_MS } else { 0 };

@@ -102,7 +102,7 @@ fn surroundings() -> Vec<Value> {
     });
     let volumes = ["a", "b", "c"].map(|name| {
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
-            "storageClassName": "disk", "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+            "storageClassName": "disk", "capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"],
             "csi": {"driver": "test", "volumeHandle": name},
         }})
     });
@@ -133,25 +133,26 @@ fn a_release_is_installed_enlarged_and_upgraded_as_the_manual_says() {
     kubernetes.await_all(3, "pvc", "status.phase", "Bound");
     let pods = helm.run(&fields("pods", "metadata.uid"));
 
-    helm.run("echo 'persistence: {size: 10Gi}' >> values.yaml");
+    helm.run("echo 'persistence: {size: 20Gi}' >> values.yaml");
     // Whoever tries the obvious way first can still follow the manual.
     assert!(helm.try_run(UPGRADE).is_err_and(|errors| errors.contains("Forbidden")));
     helm.run(commands("Larger volumes"));
     helm.run(&format!("{UPGRADE} --set replicas=5"));
-    kubernetes.await_all(5, "pvc", SIZE, "10Gi");
+    kubernetes.await_all(5, "pvc", SIZE, "20Gi");
     kubernetes.await_all(5, "pods", OWNER, &helm.run(&fields("statefulsets", "metadata.uid")));
     assert!(helm.run(&fields("pods", "metadata.uid")).starts_with(&pods), "pods were replaced");
     kubernetes.await_all(1, "statefulsets", "status.updatedReplicas", "5");
 
     helm.set(&everything());
     helm.run(&format!(
-        "{UPGRADE} --set persistence.size=10Gi; kubectl get servicemonitor/shoal prometheusrule/shoal"
+        "{UPGRADE} --set persistence.size=20Gi; kubectl get servicemonitor/shoal prometheusrule/shoal"
     ));
     kubernetes.await_all(1, "pods --field-selector metadata.name=shoal-2", "metadata.labels.team", "007");
     helm.run("helm uninstall shoal");
     kubernetes.await_all(0, "statefulsets,pods", "kind", "");
 
-    fs::write(helm.dir.join("before.yaml"), include_str!("before-chart.yaml")).expect("written");
+    let enlarged = include_str!("before-chart.yaml").replace("storage: 1Gi", "storage: 10Gi");
+    fs::write(helm.dir.join("before.yaml"), enlarged).expect("written");
     helm.run("kubectl apply -f before.yaml; kubectl apply --dry-run=server -f conf/kubernetes.yaml");
     let set = helm.run(&fields("statefulsets", "metadata.uid"));
     helm.set(&json!({"existingSecret": "shoal", "requireZones": true}));

@@ -191,3 +191,18 @@ fn the_state_server_is_reached_only_if_asked() {
         assert_eq!(Vec::from_iter(rules[1..].iter().map(ports)), admitted);
     }
 }
+
+#[test]
+fn keys_are_neither_evicted_nor_lost_in_a_restart_unless_the_values_say_so() {
+    let Some(helm) = Helm::new() else { return };
+    for (persistence, keeps) in [(json!({}), true), (json!({"appendonly": false}), false)] {
+        let values =
+            json!({"clusterSecret": "of the test", "passwords": ["word"], "persistence": persistence});
+        let file = helm.dir.join("shoal.conf");
+        fs::write(&file, &helm.render(&values).expect("valid").files("shoal-config")[0].1).expect("written");
+        let config = shoal::config::Config::load(&file).expect("valid");
+        let value = |name: &str| config.get(&[name.as_bytes()]).remove(0).1;
+        assert_eq!(value("maxmemory-policy"), "noeviction");
+        assert_eq!(value("appendonly") == "yes" || !value("save").is_empty(), keeps);
+    }
+}

@@ -61,7 +61,7 @@ impl Operator<'_> {
 
     fn note_write(&mut self, at: usize, write: Write, is_acknowledged: bool) {
         self.keys[at].write(write, is_acknowledged);
-        if is_acknowledged && self.plan.persistence.has_log() {
+        if is_acknowledged && self.has_log() {
             self.keys[at].save();
         }
     }

@@ -13,9 +13,9 @@ pub enum Persistence {
     None,
     /// In snapshots that the operator asks for.
     Manual,
-    /// With a `save` rule that is never due, so that they save when they stop.
+    /// With the default of `save`: members have a log, and a lone node saves when it stops.
     Rules,
-    /// With a `save` rule that is due every second.
+    /// Likewise, with a `save` rule that is due every second.
     Often,
     /// In a log with `appendfsync everysec`.
     Everysec,
@@ -36,17 +36,17 @@ impl Persistence {
     /// The directives that choose it, with their values.
     pub fn directives(self) -> &'static [(&'static str, &'static str)] {
         match self {
-            Persistence::None | Persistence::Manual => &[],
-            Persistence::Rules => &[("save", "3600 1")],
+            Persistence::None | Persistence::Manual => &[("save", "")],
+            Persistence::Rules => &[],
             Persistence::Often => &[("save", "1 1")],
             Persistence::Everysec => &[("appendonly", "yes"), ("appendfsync", "everysec")],
             Persistence::Always => &[("appendonly", "yes"), ("appendfsync", "always")],
         }
     }
 
-    /// Whether nodes have an append-only log.
-    pub fn has_log(self) -> bool {
-        matches!(self, Persistence::Everysec | Persistence::Always)
+    /// Whether a node that `is_member` of a cluster or not has an append-only log.
+    pub fn has_log(self, is_member: bool) -> bool {
+        matches!(self, Persistence::Everysec | Persistence::Always) || is_member && self.has_rules()
     }
 
     /// Whether nodes have a `save` rule.

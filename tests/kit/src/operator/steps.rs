@@ -15,15 +15,20 @@ impl Operator<'_> {
         // Two sound nodes must stay, for the copies and for the majority.
         let can_spare_one = self.with(&[Up]).len() >= 3;
         let is_sound = can_spare_one && self.members() == self.with(&[Up]);
+        // Snapshots that are saved by hand stay where they are when partitions move, so each disk may have a last copy.
+        let loses_disk = matches!(
+            action,
+            Action::Wipe | Action::KillAllAndWipe | Action::WipeAndKill | Action::Forget | Action::Fill
+        );
         match action {
+            _ if loses_disk && persistence == Persistence::Manual => false,
             Action::Write | Action::Delete | Action::Pause | Action::BackUp => true,
             Action::StopAll | Action::StopEach | Action::KillAll | Action::KillAllTwice => true,
             Action::Settle => !has(Full),
-            // A change of sharding may have to save.
             Action::Reshard => !has(Full) && !has(Down),
             Action::Region => self.members().len() > 1 && !has(Down),
             Action::Save => persistence != Persistence::None,
-            Action::Rewrite => persistence.has_log(),
+            Action::Rewrite => self.has_log(),
             Action::Stop | Action::Kill | Action::Restart | Action::Crash | Action::Roll => can_spare_one,
             Action::Wipe | Action::KillAllAndWipe => can_spare_one && !has(Down) && !has(Full),
             Action::WipeAndKill | Action::Stall | Action::Hang | Action::Flap => is_sound,
@@ -37,6 +42,11 @@ impl Operator<'_> {
             Action::Restore => self.backup.is_some() && !has(Full),
             Action::RestoreNew | Action::RestoreFile => self.backup.is_some(),
         }
+    }
+
+    /// Whether the nodes log each write before they acknowledge it.
+    pub(super) fn has_log(&self) -> bool {
+        self.plan.persistence.has_log(self.members().len() > 1)
     }
 
     pub(super) fn take(&mut self, step: Step) -> Outcome {
@@ -331,9 +341,10 @@ impl Operator<'_> {
         }
         let node = self.any();
         self.site.restore(node)?;
+        let has_log = self.has_log();
         for (key, saved) in self.keys.iter_mut().zip(self.backup.iter().flatten()) {
             key.restore(saved);
-            if self.plan.persistence.has_log() {
+            if has_log {
                 key.save();
             }
         }
