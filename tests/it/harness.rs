@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::{Server, Value};
 
+pub mod asking;
 pub mod aspnet;
 pub mod cluster;
 pub mod copies;

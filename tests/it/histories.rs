@@ -3,7 +3,7 @@
 //! `driver.rs` runs the clients of a [`driver::Workload`] and reports what is wrong. `connection.rs` judges how their
 //! connections break, by one rule for all workloads. `nodes.rs` has the faults, and `campaign.rs` causes one after the other.
 //!
-//! The workloads are `delivery.rs`, `mixed.rs`, `registers.rs`, `serializable.rs`, `transfers.rs` and `contention/load.rs`.
+//! The workloads are `delivery.rs`, `mixed.rs`, `registers.rs`, `serializable.rs`, `transfers.rs` and `requests/contention/load.rs`.
 
 mod campaign;
 mod checker;

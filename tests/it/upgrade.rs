@@ -15,11 +15,11 @@ use std::time::Duration;
 use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, Value};
 
-use crate::contention::load::Load;
+use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{BINARY, eventually, text};
-use crate::keyspace::info;
-use crate::scripts::pipeline;
+use crate::requests::contention::load::Load;
+use crate::scripting::scripts::pipeline;
 
 /// The ports and the directory of a node, which both releases use.
 struct Seat {
@@ -420,7 +420,7 @@ fn messages_counts_and_invalidations_pass_between_releases() {
     let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], &["--region-auto", "no"]);
     let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
     cluster.settle(3);
-    crate::messages::mixed::check(&cluster);
+    crate::applications::messages::mixed::check(&cluster);
 }
 
 /// In proxy mode, nodes publish and subscribe at the servers.

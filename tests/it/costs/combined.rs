@@ -7,10 +7,10 @@ use shoal_testkit::{Server, Value};
 
 use super::pipelines::{TURNS, turns};
 use super::traffic;
+use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, node, text};
-use crate::keyspace::info;
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 
 fn start() -> Cluster {
     Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"])

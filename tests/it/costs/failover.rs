@@ -4,7 +4,7 @@ use super::Meter;
 use super::pipelines::{TURNS, turns};
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::node;
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 
 /// Sends each of the `pipelines` on a connection of its own, to a cluster one of whose nodes has just got this `fault`.
 fn assert_in_bulk(fault: &str, pipelines: &[Vec<String>]) {

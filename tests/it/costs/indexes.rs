@@ -3,7 +3,7 @@
 use super::Meter;
 use crate::harness::cluster::Cluster;
 use crate::harness::node;
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
 
 fn create(tenant: usize) -> String {

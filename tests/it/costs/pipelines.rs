@@ -1,10 +1,10 @@
 //! A pipeline takes a few round trips between nodes, and keeps the order that clients rely on.
 
 use super::traffic;
+use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, node};
-use crate::once::{FOR_EVER, PRIMARY, Roles};
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 
 pub(super) const TURNS: usize = 250;
 

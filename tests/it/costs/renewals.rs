@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 
 use super::traffic;
+use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, raw};
-use crate::once::{FOR_EVER, PRIMARY, Roles};
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 
 const BYTES: usize = 100_000;
 

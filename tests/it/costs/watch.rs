@@ -1,11 +1,11 @@
 //! The optimistic update of one key of another node takes two forwarded requests, and no distributed transaction.
 
 use super::traffic;
+use crate::commands::keyspace::info;
+use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::eventually;
-use crate::keyspace::info;
-use crate::once::{FOR_EVER, PRIMARY, Roles};
-use crate::scripts::pipeline;
+use crate::scripting::scripts::pipeline;
 
 #[test]
 fn a_watch_travels_with_its_read_and_sees_every_change() {

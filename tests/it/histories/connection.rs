@@ -13,7 +13,7 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::nodes::{Fault, PATIENCE};
-use crate::messages::shapes::pipeline;
+use crate::applications::messages::shapes::pipeline;
 
 /// How long a node may take after a pause to reach the others again.
 pub const RETURN_US: u64 = 1_000_000;

@@ -15,8 +15,8 @@ use shoal_testkit::Server;
 use super::campaign::{self, Faults};
 use super::driver::{self, Role, Workload};
 use super::nodes::{Fault, Links, Setup, bridge};
+use crate::applications::messages::shapes::load_function;
 use crate::harness::cluster::Cluster;
-use crate::messages::shapes::load_function;
 use checker::{History, Kind, Outcome};
 
 const EVENTS: [&str; 2] = ["--notify-keyspace-events", "E$"];

@@ -15,7 +15,7 @@ use super::connection::Connection;
 use super::driver::{Role, Run, Stage, Workload, count, rest};
 use super::nodes::{Fault, NODES, Setup};
 use super::serializable::elements;
-use crate::asking::ask;
+use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
 
 const WORKERS: usize = 6;

@@ -15,10 +15,10 @@ use super::checker::{self, Element, End, Key, Operation, Outcome, Step};
 use super::connection::{Cause, Connection};
 use super::driver::{Role, Run, Stage, Workload, rest};
 use super::nodes::{Fault, Links, NODES, Setup, bridge};
-use crate::asking::ask;
+use crate::commands::keyspace::info;
+use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
-use crate::keyspace::info;
 
 const CLIENTS: usize = 12;
 /// How many lists are in use at a time, and after how many elements the oldest gives way: reads stay short.

@@ -9,7 +9,7 @@ use super::campaign::{self, Faults};
 use super::connection::Connection;
 use super::driver::{Role, Run, Stage, Workload, count};
 use super::nodes::{Fault, NODES, Setup};
-use crate::asking::ask;
+use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
 

@@ -9,7 +9,7 @@ use shoal_testkit::TempDir;
 use super::machine::{Machine, output};
 use super::{ROOT, await_text, has};
 use crate::harness::BINARY;
-use crate::reference::shells;
+use crate::setup::reference::shells;
 
 /// Runs systemd with no services of its own, and without the rights to change the real machine's kernel.
 const BOOT: &str = "

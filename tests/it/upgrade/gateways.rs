@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Seat, previous};
-use crate::gateways::{gateway_of, log};
+use crate::cluster::gateways::{gateway_of, log};
 use crate::harness::BINARY;
 use crate::harness::cluster::{Cluster, SETTLES, signal};
 use crate::harness::disk::says;

@@ -53,7 +53,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
 }
 
 fn commands(binary: &Path) {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../it/transcripts");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../it/commands/transcripts");
     let (mut files, mut failures) = (0, Vec::new());
     for entry in fs::read_dir(directory).expect("the directory of transcripts") {
         let entry = entry.expect("a file");

@@ -9,12 +9,12 @@ use shoal_testkit::Value;
 
 use super::checker::caches::{Cache, Held, Mode, Step};
 use super::{Run, Stage};
-use crate::asking::ask;
+use crate::applications::messages::shapes::Shape;
+use crate::harness::asking::ask;
 use crate::harness::text;
 use crate::histories::connection::Connection;
 use crate::histories::driver::{Role, rest};
 use crate::histories::nodes::NODES;
-use crate::messages::shapes::Shape;
 
 const PREFIX: &str = "counter:";
 

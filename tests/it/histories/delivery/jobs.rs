@@ -7,11 +7,11 @@ use shoal_testkit::Value;
 
 use super::checker::jobs::{BrokenWait, Delivery, Job, Queue};
 use super::{Run, Stage};
-use crate::asking::ask;
+use crate::applications::messages::shapes::Shape;
+use crate::harness::asking::ask;
 use crate::harness::text;
 use crate::histories::driver::{Role, rest};
 use crate::histories::nodes::NODES;
-use crate::messages::shapes::Shape;
 
 /// The queues for which each kind of consumer waits.
 const KINDS: [&[Queue]; 5] = [

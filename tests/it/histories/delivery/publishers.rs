@@ -11,11 +11,11 @@ use shoal_testkit::Value;
 use super::checker::Outcome;
 use super::checker::messages::{Message, MessageId, Topic};
 use super::{Run, Stage};
-use crate::asking::ask;
+use crate::applications::messages::shapes::Shape;
+use crate::harness::asking::ask;
 use crate::harness::text;
 use crate::histories::driver::{Role, rest};
 use crate::histories::nodes::NODES;
-use crate::messages::shapes::Shape;
 
 const PUBLISHERS: usize = 6;
 const LISTS: usize = 12;

@@ -9,7 +9,7 @@ use shoal_testkit::server::free_port;
 
 use super::helm::{Helm, TOKEN, everything};
 use crate::packages::{await_text, has};
-use crate::tls::Authority;
+use crate::security::tls::Authority;
 
 const MANUAL: &str = include_str!("../../../../docs/kubernetes.md");
 const UPGRADE: &str = "helm upgrade shoal conf/chart -f values.yaml";

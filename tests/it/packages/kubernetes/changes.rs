@@ -18,7 +18,7 @@ use super::pods::Pods;
 use crate::harness::cluster::SETTLES;
 use crate::harness::text;
 use crate::packages::await_text;
-use crate::tls::{self, Authority};
+use crate::security::tls::{self, Authority};
 
 /// How many counters each pod's client has.
 const COUNTERS: usize = 50;

@@ -11,10 +11,10 @@ use shoal_testkit::{Server, TempDir};
 use yaml_rust2::Yaml;
 
 use super::helm::{Objects, list, named, word};
-use crate::compose::container;
 use crate::harness::cluster::{SETTLES, signal};
 use crate::packages::await_text;
 use crate::packages::machine::output;
+use crate::setup::compose::container;
 
 const MAX_PODS: usize = 5;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Anomaly, History, Kind, Outcome};
+use crate::applications::messages::shapes::Shape;
 use crate::histories::connection::RETURN_US;
-use crate::messages::shapes::Shape;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Topic {

@@ -2,7 +2,7 @@ use super::caches::{Cache, Mode, Step};
 use super::jobs::{BrokenWait, Delivery, IN_FLIGHT_US, Job, Queue};
 use super::messages::{Message, Subscription, Topic};
 use super::*;
-use crate::messages::shapes::Shape;
+use crate::applications::messages::shapes::Shape;
 
 /// The kinds of the anomalies in a `history` after a `change`.
 fn found(mut history: History, change: impl FnOnce(&mut History)) -> Vec<Kind> {

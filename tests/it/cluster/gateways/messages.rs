@@ -1,0 +1,120 @@
+//! Subscribers, publishers and caching clients at gateways.
+
+use shoal_testkit::Server;
+use shoal_testkit::resp::Client;
+
+use super::{converse, gateway, next};
+use crate::applications::messages::shapes::{Shape, load_function};
+use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::disk::says;
+
+#[test]
+fn messages_pass_between_gateways_and_nodes_and_are_counted() {
+    let cluster = Cluster::start(3);
+    let gateways = [(); 2].map(|()| gateway(&cluster, &[]));
+    let mut subscribers = [&gateways[0], &cluster.nodes[1]].map(|server| server.connect());
+    for subscriber in &mut subscribers {
+        assert_eq!(says(subscriber, "SUBSCRIBE news"), "[\"subscribe\" \"news\" :1]");
+    }
+    load_function(&mut gateways[1].connect());
+    let keys = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "key")));
+    for server in [&gateways[0], &gateways[1], &cluster.nodes[2]] {
+        let mut publisher = server.connect();
+        converse(
+            &mut publisher,
+            &[("PUBSUB NUMSUB news", "[\"news\" :2]"), ("PUBSUB CHANNELS", "[\"news\"]")],
+        );
+        for (shape, used) in
+            Shape::ALL.into_iter().flat_map(|shape| [0, 1, 3].map(|used| (shape, &keys[..used])))
+        {
+            let mut commands = Vec::from_iter(used.iter().map(|key| format!("INCR {key}")));
+            commands.push(format!("PUBLISH news {shape:?}{}", used.len()));
+            assert_eq!(shape.run(&mut publisher, used, &commands).int(), Some(2), "{shape:?} {used:?}");
+            for subscriber in &mut subscribers {
+                assert_eq!(next(subscriber), format!("[\"message\" \"news\" \"{shape:?}{}\"]", used.len()));
+            }
+        }
+    }
+}
+
+#[test]
+fn caching_clients_hear_of_changes_and_flushes() {
+    let cluster = Cluster::start(3);
+    let gateway = gateway(&cluster, &[]);
+    let mut writer = cluster.nodes[0].connect();
+    for mode in ["", " BCAST"] {
+        let mut client = Client::connect_resp(gateway.resp_addr(), 3).expect("a connection");
+        assert_eq!(says(&mut client, &format!("CLIENT TRACKING ON{mode}")), "+OK");
+        for key in cluster.nodes.iter().map(|node| key_at(node, "key")) {
+            assert_eq!(says(&mut client, &format!("GET {key}")), "nil");
+            assert_eq!(says(&mut writer, &format!("SET {key} 1")), "+OK");
+            assert_eq!(next(&mut client), format!(">[\"invalidate\" [\"{key}\"]]"));
+        }
+        assert_eq!(says(&mut writer, "FLUSHALL"), "+OK");
+        assert_eq!(next(&mut client), ">[\"invalidate\" nil]");
+    }
+}
+
+#[test]
+fn the_subscribers_of_a_gateway_that_has_hung_are_closed() {
+    let cluster = Cluster::start(3);
+    let gateway = gateway(&cluster, &[]);
+    let (mut subscriber, mut publisher) = (gateway.connect(), cluster.nodes[1].connect());
+    assert_eq!(says(&mut subscriber, "SUBSCRIBE news"), "[\"subscribe\" \"news\" :1]");
+    signal(&gateway, "STOP");
+    cluster.await_that("it is given up", || says(&mut publisher, "PUBLISH news missed") == ":0");
+    signal(&gateway, "CONT");
+    while let Ok(message) = subscriber.recv() {
+        assert_eq!(message.to_string(), "[\"message\" \"news\" \"missed\"]");
+    }
+    assert!(subscriber.closes());
+    let mut subscriber = gateway.connect();
+    assert_eq!(says(&mut subscriber, "SUBSCRIBE news"), "[\"subscribe\" \"news\" :1]");
+    assert_eq!(says(&mut publisher, "PUBLISH news again"), ":1");
+    assert_eq!(next(&mut subscriber), "[\"message\" \"news\" \"again\"]");
+}
+
+#[test]
+fn a_subscription_holds_at_once_in_a_proxy_of_memcached() {
+    let Ok(upstream) = Server::memcached(&[]) else { return shoal_testkit::missing("memcached") };
+    let list = format!("memcached {}", upstream.memcached_addr());
+    let cluster = Cluster::start_with(2, &["--upstream-mode", "proxy", "--upstream", &list]);
+    let gateway = gateway(&cluster, &[]);
+    let mut publisher = cluster.nodes[0].connect();
+    for (round, server) in [&gateway, &cluster.nodes[1]].repeat(10).into_iter().enumerate() {
+        let mut subscriber = server.connect();
+        assert!(says(&mut subscriber, &format!("SUBSCRIBE {round}")).ends_with(":1]"));
+        assert_eq!(says(&mut publisher, &format!("PUBLISH {round} first")), ":1");
+        assert!(next(&mut subscriber).ends_with("\"first\"]"));
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_events_that_a_hung_gateway_holds_are_released() {
+        // With this lease, events are released in any case only long after a client has given up.
+        let directives = ["--cluster-lease-time", "3000", "--notify-keyspace-events", "E$"];
+        let cluster = Cluster::start_with(3, &directives);
+        let gateways = [(); 2].map(|()| gateway(&cluster, &directives));
+        let mut subscribers =
+            cluster.nodes.iter().chain(&gateways[1..]).map(|it| it.connect()).collect::<Vec<_>>();
+        subscribers
+            .iter_mut()
+            .for_each(|it| assert!(says(it, "SUBSCRIBE __keyevent@0__:set").ends_with(":1]")));
+        let [slow, fast] = [0, 1].map(|node| key_at(&cluster.nodes[node], "key"));
+        let mut writer = gateways[0].connect();
+        // The writes are to meet open links.
+        assert_eq!(says(&mut writer, &format!("MGET {slow} {fast}")), "[nil nil]");
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "CLIENT PAUSE 60000 WRITE"), "+OK");
+        writer.send_raw(format!("SET {slow} 1\r\nSET {fast} 1\r\n").as_bytes()).expect("sent");
+        let mut reader = cluster.nodes[1].connect();
+        cluster
+            .await_that("the later write has run", || says(&mut reader, &format!("EXISTS {fast}")) == ":1");
+        signal(&gateways[0], "STOP");
+        for subscriber in &mut subscribers {
+            assert_eq!(next(subscriber), format!("[\"message\" \"__keyevent@0__:set\" \"{fast}\"]"));
+        }
+    }
+}

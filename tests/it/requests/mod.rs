@@ -1,0 +1,11 @@
+//! Requests, pipelines and transactions that span nodes or workers.
+
+mod batches;
+pub mod contention;
+pub mod distributed;
+mod large_values;
+mod many_workers;
+mod one_time;
+mod pipeline_order;
+mod pipelines;
+mod transactions;
