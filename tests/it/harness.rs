@@ -77,6 +77,11 @@ pub fn text(reply: &Value) -> String {
     String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned()
 }
 
+/// The text of a reply, or its notation if it has none.
+pub fn text_or_notation(reply: &Value) -> String {
+    if reply.text().is_some() { text(reply) } else { reply.to_string() }
+}
+
 /// Compiles a library for `LD_PRELOAD` from C; `None` without a compiler.
 pub fn preloadable(name: &str, source: &str) -> Option<PathBuf> {
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));

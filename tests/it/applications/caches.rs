@@ -8,6 +8,7 @@ mod restarts;
 mod rules;
 mod shop;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::harness::{self, eventually, node, text};
 use shoal_testkit::resp::Client;
@@ -15,14 +16,10 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, memcache};
 use std::net::{SocketAddr, TcpListener};
 
-fn say(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
-}
-
 #[track_caller]
 fn check(client: &mut Client, lines: &[(&str, &str)]) {
     for (line, reply) in lines {
-        assert_eq!(say(client, line), *reply, "{line}");
+        assert_eq!(says(client, line), *reply, "{line}");
     }
 }
 
@@ -77,7 +74,7 @@ fn caches_are_set_changed_flushed_and_dropped() {
     check(&mut client, &[("CACHE DROP queues", "+OK"), ("DBSIZE", ":0")]);
     assert_eq!(configured(&mut client), "sessions db=1 ttl=20m sliding=yes pages db=2 stale=30s");
     check(&mut client, &[("CONFIG SET cache 'a db=4 b db=5'", "+OK"), ("CACHE LIST", r#"["a" "b"]"#)]);
-    assert!(say(&mut client, "COMMAND DOCS cache").contains("cache|flush"));
+    assert!(says(&mut client, "COMMAND DOCS cache").contains("cache|flush"));
 }
 
 #[test]

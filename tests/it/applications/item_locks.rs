@@ -4,16 +4,11 @@ mod caches;
 mod stored;
 mod tagged;
 
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, member, signal};
 use crate::harness::{self, eventually, text};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
-
-/// The reply to a request as it is printed, also if it is an error.
-fn said(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
-}
 
 /// Locks a key, and returns the handle.
 fn lock(client: &mut Client, arguments: &str) -> String {
@@ -48,7 +43,7 @@ fn versions_are_those_of_memcached() {
     let handle = lock(&mut client, "k 60000");
     ask(&mut client, &format!("ITEM.UNLOCK k {handle}"));
     assert_eq!(memcached.line(&format!("cas k 0 0 1 {second}\r\nx")).expect("a reply"), "STORED\r\n");
-    assert!(said(&mut client, &format!("ITEM.SET k {second} three")).starts_with("-CONFLICT"));
+    assert!(says(&mut client, &format!("ITEM.SET k {second} three")).starts_with("-CONFLICT"));
     memcached.line("ms k 1 E18446744073709551615\r\ny").expect("a reply");
     assert_eq!(version(&mut client, "k"), -1);
     ask(&mut client, "ITEM.SET k 18446744073709551615 z");
@@ -60,22 +55,22 @@ fn a_handle_serves_as_long_as_its_lock() {
     let mut client = node.connect();
     let first = lock(&mut client, "k 60000 CREATE");
     ask(&mut client, &format!("ITEM.UNLOCK k {first}"));
-    assert_eq!(said(&mut client, "EXISTS k"), ":0");
+    assert_eq!(says(&mut client, "EXISTS k"), ":0");
     let second = lock(&mut client, "k 60000 CREATE");
-    assert!(said(&mut client, &format!("ITEM.UNLOCK k {first} VALUE stale")).starts_with("-NOTLOCKED"));
+    assert!(says(&mut client, &format!("ITEM.UNLOCK k {first} VALUE stale")).starts_with("-NOTLOCKED"));
     ask(&mut client, &format!("ITEM.UNLOCK k {second} VALUE v EX 100 TAGS 1 t"));
     let third = lock(&mut client, "k 60000");
     ask(&mut client, &format!("ITEM.UNLOCK k {third} VALUE w"));
-    assert_eq!([said(&mut client, "GET k"), said(&mut client, "TAG.GET k")], ["\"w\"", "[\"t\"]"]);
+    assert_eq!([says(&mut client, "GET k"), says(&mut client, "TAG.GET k")], ["\"w\"", "[\"t\"]"]);
     assert!(ask(&mut client, "TTL k").int().is_some_and(|ttl| (50..=100).contains(&ttl)));
 
     let brief = lock(&mut client, "k 60000");
     ask(&mut client, &format!("ITEM.RENEW k {brief} 1"));
     eventually("the lock runs out", || ask(&mut client, "ITEM.LOCKS").items().is_empty());
     for late in [format!("ITEM.UNLOCK k {brief} VALUE late"), format!("ITEM.RENEW k {brief} 1000")] {
-        assert!(said(&mut client, &late).starts_with("-NOTLOCKED"));
+        assert!(says(&mut client, &late).starts_with("-NOTLOCKED"));
     }
-    assert_eq!(said(&mut client, "GET k"), "\"w\"");
+    assert_eq!(says(&mut client, "GET k"), "\"w\"");
 }
 
 #[test]
@@ -85,19 +80,19 @@ fn a_locked_key_is_neither_expired_nor_evicted() {
     ask(&mut client, "MSET kept v lost v extended v");
     let (kept, extended) = (lock(&mut client, "kept 60000"), lock(&mut client, "extended 60000"));
     ask(&mut client, "CONFIG SET maxmemory 1");
-    eventually("the other key is evicted", || said(&mut client, "DBSIZE") == ":2");
-    assert!(said(&mut client, "SET more v").starts_with("-OOM"));
+    eventually("the other key is evicted", || says(&mut client, "DBSIZE") == ":2");
+    assert!(says(&mut client, "SET more v").starts_with("-OOM"));
     ask(&mut client, "CONFIG SET maxmemory 0");
     ask(&mut client, "SET witness v");
     for key in ["kept", "extended", "witness"] {
         ask(&mut client, &format!("PEXPIRE {key} 1"));
     }
-    eventually("the unlocked key expires", || said(&mut client, "DBSIZE") == ":2");
-    assert_eq!(said(&mut client, "MGET kept extended"), "[\"v\" \"v\"]");
+    eventually("the unlocked key expires", || says(&mut client, "DBSIZE") == ":2");
+    assert_eq!(says(&mut client, "MGET kept extended"), "[\"v\" \"v\"]");
     ask(&mut client, &format!("ITEM.UNLOCK kept {kept}"));
     ask(&mut client, &format!("ITEM.UNLOCK extended {extended} EX 100"));
-    eventually("the overdue key expires unasked", || said(&mut client, "DBSIZE") == ":1");
-    assert_eq!(said(&mut client, "GET extended"), "\"v\"");
+    eventually("the overdue key expires unasked", || says(&mut client, "DBSIZE") == ":1");
+    assert_eq!(says(&mut client, "GET extended"), "\"v\"");
 }
 
 /// Each lock on `key` ends in another way, and the next waiter finds what the one before has written.
@@ -118,7 +113,7 @@ fn waiters_are_served_in_order(nodes: &[Server], key: &str) {
         };
         ask(&mut client, &ending);
         assert!(
-            said(&mut client, &format!("ITEM.LOCK {key} 60000 CREATE")).starts_with("-LOCKED"),
+            says(&mut client, &format!("ITEM.LOCK {key} 60000 CREATE")).starts_with("-LOCKED"),
             "{ending}"
         );
         let granted = waiter.recv().expect("the lock");
@@ -193,7 +188,7 @@ fn locks_and_versions_outlast_moves_and_a_failover() {
     for (key, handle) in keys.iter().zip(handles) {
         ask(&mut client, &format!("ITEM.UNLOCK {key} {handle}"));
     }
-    assert_eq!(said(&mut client, "DBSIZE"), ":11");
+    assert_eq!(says(&mut client, "DBSIZE"), ":11");
 
     let [locked, versioned, watched] =
         ["locked", "versioned", "watched"].map(|name| key_at(&cluster.nodes[0], name));
@@ -204,12 +199,12 @@ fn locks_and_versions_outlast_moves_and_a_failover() {
     let mut waiter = queue_up(&cluster.nodes[1], &locked, "600000", 0);
     drop(cluster.nodes.remove(0));
     let mut client = cluster.nodes[1].connect();
-    assert!(said(&mut client, &format!("ITEM.LOCK {locked} 1000")).starts_with("-LOCKED"));
+    assert!(says(&mut client, &format!("ITEM.LOCK {locked} 1000")).starts_with("-LOCKED"));
     assert!(ask(&mut client, &format!("ITEM.SET {versioned} {known} short")).int() > Some(known));
     assert_eq!(version(&mut client, &watched), given_for_watch);
     ask(&mut client, &format!("ITEM.UNLOCK {locked} {handle} VALUE new"));
     assert_eq!(text(&waiter.recv().expect("the lock").items()[0]), "new");
-    assert!(said(&mut client, &format!("ITEM.UNLOCK {locked} {handle}")).starts_with("-NOTLOCKED"));
+    assert!(says(&mut client, &format!("ITEM.UNLOCK {locked} {handle}")).starts_with("-NOTLOCKED"));
 }
 
 /// Replicas used to get the version of a `gets` only with the value, and so not at all for a large one.

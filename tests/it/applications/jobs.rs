@@ -12,7 +12,8 @@ use crate::harness::{eventually_within, node, text};
 
 const CALM: [&str; 2] = ["--cluster-lease-time", "5000"];
 
-fn ask(node: &Server, line: &str) -> Value {
+/// The reply on a new connection, which must be no error, and may take as long as a cluster does to settle.
+fn ask_patiently(node: &Server, line: &str) -> Value {
     let reply = reply(&mut sent(node, line));
     assert!(!reply.is_error(), "{line}: {reply}");
     reply
@@ -33,7 +34,7 @@ fn reply(client: &mut Client) -> Value {
 }
 
 fn figure(node: &Server, name: &str) -> usize {
-    let info = text(&ask(node, "INFO everything"));
+    let info = text(&ask_patiently(node, "INFO everything"));
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect(name)
 }
 
@@ -80,11 +81,11 @@ fn a_consumer_that_has_hung_up_gets_no_job() {
         // Further clients go to another worker.
         let [mut producer, _second, _third, _fourth] = [(); 4].map(|()| node.connect());
         for [prepare, take, give] in consumers(&key, &other) {
-            prepare.lines().for_each(|line| drop(ask(node, line)));
+            prepare.lines().for_each(|line| drop(ask_patiently(node, line)));
             drop(blocked(node, &take));
             assert!(!producer.line(&give).expect("a reply").is_error());
             await_blocked(node, 0);
-            assert!(ask(node, &take).to_string().contains("\"job\""), "{take}");
+            assert!(ask_patiently(node, &take).to_string().contains("\"job\""), "{take}");
         }
     }
 }
@@ -126,7 +127,7 @@ fn clients_of_all_nodes_are_served_in_order_and_keep_their_place() {
     let mut thief =
         sent(home, &format!("RPUSH {queue} 0\r\nEVAL \"return redis.call('LPOP', KEYS[1])\" 1 {queue}"));
     let [_, stolen] = [(); 2].map(|()| reply(&mut thief));
-    ask(home, &format!("RPUSH {queue} {} 1 2 3 4 5", text(&stolen)));
+    ask_patiently(home, &format!("RPUSH {queue} {} 1 2 3 4 5", text(&stolen)));
     assert_eq!(
         clients.each_mut().map(|client| text(&reply(client).items()[1])),
         ["0", "1", "2", "3", "4", "5"]
@@ -148,14 +149,16 @@ fn several_queues_and_streams_take_no_transaction() {
         let mut client = blocked(near, &pop);
         at_once(format!("LPUSH {low} second"), format!("LPUSH {high} first"));
         assert_eq!(
-            [reply(&mut client), ask(near, &pop)].map(|job| text(&job.items()[1])),
+            [reply(&mut client), ask_patiently(near, &pop)].map(|job| text(&job.items()[1])),
             ["first", "second"]
         );
     }
-    assert!(ask(near, &format!("BLMOVE {high} {low} LEFT LEFT 0.01")).text().is_none());
+    assert!(ask_patiently(near, &format!("BLMOVE {high} {low} LEFT LEFT 0.01")).text().is_none());
 
     let [a, b, c] = keys(&cluster, "s");
-    [&a, &b, &c].iter().for_each(|key| drop(ask(far, &format!("XGROUP CREATE {key} g $ MKSTREAM"))));
+    [&a, &b, &c]
+        .iter()
+        .for_each(|key| drop(ask_patiently(far, &format!("XGROUP CREATE {key} g $ MKSTREAM"))));
     let of_group = format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {c} {b} {a} > > >");
     let readers =
         [blocked(near, &format!("XREAD BLOCK 0 STREAMS {c} {b} {a} $ $ $")), blocked(near, &of_group)];
@@ -164,12 +167,16 @@ fn several_queues_and_streams_take_no_transaction() {
     assert_eq!(readers.map(|mut reader| reply(&mut reader).to_string()), [&*both; 2]);
     assert_eq!(["locked", "ordered"].map(|way| figure(near, &format!("shoal_transactions_{way}"))), [0, 0]);
     // Without BLOCK, it reads all streams at one instant, which takes a transaction.
-    assert_eq!(ask(near, &format!("XREAD STREAMS {c} {b} {a} 0 0 0")).to_string(), both);
+    assert_eq!(ask_patiently(near, &format!("XREAD STREAMS {c} {b} {a} 0 0 0")).to_string(), both);
 
-    ask(far, &format!("XADD {c} 2 n 3"));
-    ask(far, &format!("XGROUP DESTROY {b} g"));
+    ask_patiently(far, &format!("XADD {c} 2 n 3"));
+    ask_patiently(far, &format!("XGROUP DESTROY {b} g"));
     assert!(text(&reply(&mut sent(near, &of_group))).starts_with("NOGROUP"));
-    assert_eq!(ask(near, &format!("XPENDING {c} g")).items()[0].int(), Some(1), "nothing more was delivered");
+    assert_eq!(
+        ask_patiently(near, &format!("XPENDING {c} g")).items()[0].int(),
+        Some(1),
+        "nothing more was delivered"
+    );
 }
 
 /// Has eight consumers at `node` take jobs while `disturb` runs and ends their connections, and checks that no job is lost.
@@ -196,7 +203,7 @@ fn loses_no_job(node: &Server, producer: &Server, queues: &[String; 3], disturb:
         let push = |jobs: std::ops::Range<usize>| {
             for first in jobs.step_by(10) {
                 let ten = String::from_iter((first..first + 10).map(|job| format!(" {job}")));
-                ask(producer, &format!("RPUSH {}{ten}", queues[first % 3]));
+                ask_patiently(producer, &format!("RPUSH {}{ten}", queues[first % 3]));
             }
         };
         push(0..JOBS / 6);
@@ -205,7 +212,7 @@ fn loses_no_job(node: &Server, producer: &Server, queues: &[String; 3], disturb:
         Vec::from_iter(consumers.into_iter().flat_map(|consumer| consumer.join().expect("it ends")))
     });
     for queue in queues {
-        jobs.extend(ask(producer, &format!("LPOP {queue} {JOBS}")).items().iter().map(text));
+        jobs.extend(ask_patiently(producer, &format!("LPOP {queue} {JOBS}")).items().iter().map(text));
     }
     assert_eq!((jobs.len(), BTreeSet::from_iter(&jobs).len()), (JOBS, JOBS));
 }
@@ -216,7 +223,7 @@ fn a_reader_of_the_last_entry_gets_only_that() {
     let node = &cluster.nodes[0];
     for (nth, key) in keys(&cluster, "s").iter().enumerate() {
         if nth == 1 {
-            ask(node, &format!("XGROUP CREATE {key} g $ MKSTREAM"));
+            ask_patiently(node, &format!("XGROUP CREATE {key} g $ MKSTREAM"));
         }
         let readers = [format!("{key} +"), format!("{key} other + +")]
             .map(|streams| blocked(node, &format!("XREAD BLOCK 0 STREAMS {streams}")));
@@ -241,7 +248,7 @@ fn replicaof_ends_all_waits() {
     for nodes in [&lone[..], &cluster.nodes] {
         let clients =
             Vec::from_iter(nodes.iter().flat_map(|node| lines.iter().map(|line| blocked(node, line))));
-        ask(&nodes[0], &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
+        ask_patiently(&nodes[0], &format!("REPLICAOF 127.0.0.1 {}", source.resp_addr().port()));
         for mut client in clients {
             assert!(text(&reply(&mut client)).starts_with("UNBLOCKED force unblock"));
             assert!(client.closes());
@@ -263,7 +270,7 @@ fn a_blocked_client_gets_its_pushes_at_once() {
     for (line, first) in
         [("SET settings 1", "invalidate"), (&long, "message"), (&format!("RPUSH {queue} job"), &queue)]
     {
-        ask(node, line);
+        ask_patiently(node, line);
         assert_eq!(text(&reply(&mut client).items()[0]), first);
     }
     assert_eq!(text(&reply(&mut client)), "next");
@@ -279,14 +286,14 @@ mod long {
             (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
         let (all, mut gone, mut living) = (consumers(&key, &other), Vec::new(), Vec::new());
         for (n, [prepare, take, _]) in all.iter().enumerate() {
-            prepare.lines().for_each(|line| drop(ask(first, line)));
+            prepare.lines().for_each(|line| drop(ask_patiently(first, line)));
             gone.extend([blocked(hung, take), blocked(hung, take)]);
             living.push(blocked([first, second][n % 2], take));
         }
         signal(hung, "STOP");
         // The first jobs come before the node is marked down.
         for ([_, take, give], client) in all.iter().zip(&mut living) {
-            ask(first, give);
+            ask_patiently(first, give);
             assert!(reply(client).to_string().contains("\"job\""), "{take}");
         }
         signal(hung, "KILL");
@@ -300,7 +307,7 @@ mod long {
             (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
         let all = consumers(&key, &other);
         for [prepare, _, give] in &all {
-            prepare.lines().chain([&**give]).for_each(|line| drop(ask(node, line)));
+            prepare.lines().chain([&**give]).for_each(|line| drop(ask_patiently(node, line)));
         }
         let mut gone = Vec::from_iter(all.iter().map(|_| sent(node, "CLIENT ID")));
         let ids =
@@ -309,13 +316,13 @@ mod long {
         let list = format!("CLIENT LIST ID {}", ids.join(" "));
         signal(dying, "STOP");
         gone.iter_mut().zip(&all).for_each(|(client, [_, take, _])| send(client, take));
-        let waiting = || text(&ask(node, &list)).matches("flags=b").count();
+        let waiting = || text(&ask_patiently(node, &list)).matches("flags=b").count();
         cluster.await_that("they are on their way", || waiting() == all.len());
         drop(gone);
         signal(dying, "KILL");
         cluster.await_that("they have ended", || waiting() == 0);
         for [_, take, _] in &all {
-            assert!(ask(node, take).to_string().contains("\"job\""), "{take}");
+            assert!(ask_patiently(node, take).to_string().contains("\"job\""), "{take}");
         }
     }
 
@@ -326,7 +333,7 @@ mod long {
         for node in &cluster.nodes[1..] {
             loses_no_job(node, producer, &queues, |ids| {
                 for order in ["UNBLOCK", "KILL ID"] {
-                    ids.iter().for_each(|id| drop(ask(node, &format!("CLIENT {order} {id}"))));
+                    ids.iter().for_each(|id| drop(ask_patiently(node, &format!("CLIENT {order} {id}"))));
                 }
             });
         }

@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, member_with};
 use crate::harness::{eventually, text};
 use shapes::{load_function, pipeline};
@@ -78,11 +78,6 @@ fn on_redis_and_three_nodes(directives: &[&str], checks: &[Check]) {
         Err(_) => shoal_testkit::missing("redis-server"),
     }
     Site::of(&Cluster::start_with(3, &[&CALM, directives].concat())).run("three nodes", checks);
-}
-
-#[track_caller]
-fn says(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
 }
 
 /// A new connection that has sent these `lines`.

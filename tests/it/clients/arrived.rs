@@ -1,8 +1,8 @@
 //! What has arrived runs, even if its client has gone, has closed its sending direction, or its node stops.
 
 use crate::cluster::gateways::gateway;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::{eventually, node, raw};
 use crate::security::tls::{self, Authority};
 use shoal_testkit::Server;

@@ -1,5 +1,6 @@
 //! Tests of a node embedded in another program.
 
+use crate::harness::asking::reply_text;
 use shoal::Node;
 use shoal::config::Config;
 use shoal_testkit::TempDir;
@@ -15,9 +16,8 @@ impl Inside {
         Inside(Client::over(node.connect().expect("the node runs")))
     }
 
-    fn ask(&mut self, line: &str) -> String {
-        let reply = self.0.line(line).expect("a reply");
-        String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned()
+    fn reply_text(&mut self, line: &str) -> String {
+        reply_text(&mut self.0, line)
     }
 }
 
@@ -34,9 +34,9 @@ fn a_program_asks_its_own_node_without_a_port() {
     let node = node(&[("port", "0")]);
     assert!(node.addresses().is_empty());
     let (mut one, mut other) = (Inside::to(&node), Inside::to(&node));
-    assert_eq!(one.ask("SET greeting hello"), "OK");
-    assert_eq!(other.ask("GET greeting"), "hello");
-    assert!(other.ask("CLIENT LIST").contains("addr=embedded:0"));
+    assert_eq!(one.reply_text("SET greeting hello"), "OK");
+    assert_eq!(other.reply_text("GET greeting"), "hello");
+    assert!(other.reply_text("CLIENT LIST").contains("addr=embedded:0"));
     node.leave();
     assert!(one.0.closes());
 }
@@ -52,15 +52,15 @@ fn members_in_programs_share_one_cache_and_take_over_from_each_other() {
         node(&[("port", port), ("cluster-port", cluster_port), ("dir", dir), ("join", join)])
     };
     let first = member("first", &door, &port(), "");
-    assert_eq!(Inside::to(&first).ask("SET session alive"), "OK");
+    assert_eq!(Inside::to(&first).reply_text("SET session alive"), "OK");
     let second = member("second", &port(), &port(), &format!("127.0.0.1:{door}"));
     let mut inside = Inside::to(&second);
     let until = Instant::now() + Duration::from_secs(60);
-    while !inside.ask("CLUSTER STATUS").contains("left to do: nothing") {
-        assert!(Instant::now() < until, "{}", inside.ask("CLUSTER STATUS"));
+    while !inside.reply_text("CLUSTER STATUS").contains("left to do: nothing") {
+        assert!(Instant::now() < until, "{}", inside.reply_text("CLUSTER STATUS"));
         std::thread::sleep(Duration::from_millis(50));
     }
     first.leave();
-    assert_eq!(inside.ask("GET session"), "alive");
+    assert_eq!(inside.reply_text("GET session"), "alive");
     second.leave();
 }

@@ -4,7 +4,7 @@ mod cluster;
 mod lone;
 mod shared;
 
-use crate::harness::{BINARY, eventually_within, patiently};
+use crate::harness::{BINARY, eventually_within, patiently, text_or_notation};
 use serde_json::Value;
 use shoal_testkit::resp::Client;
 use std::io::{BufRead, BufReader, Write};
@@ -80,9 +80,8 @@ impl Local {
     }
 
     /// The text of a node's reply, or else its notation.
-    fn ask(&self, node: usize, line: &str) -> String {
-        let reply = patiently(&mut self.client(node), line);
-        reply.text().map_or_else(|| reply.to_string(), |text| String::from_utf8_lossy(text).into())
+    fn plain_reply(&self, node: usize, line: &str) -> String {
+        text_or_notation(&patiently(&mut self.client(node), line))
     }
 
     /// Waits for its end; returns whether that was a success.

@@ -495,7 +495,7 @@ impl Binary {
         Binary(memcache_binary::Client::connect(node.memcached_addr()).expect("a running node"))
     }
 
-    pub fn ask(&mut self, opcode: u8, extras: &[u8], key: &str, value: &[u8]) -> Vec<(u16, String)> {
+    pub fn exchange(&mut self, opcode: u8, extras: &[u8], key: &str, value: &[u8]) -> Vec<(u16, String)> {
         let request = Packet::request(opcode, extras, key.as_bytes(), value).bytes();
         let replies = self.0.exchange(&request).expect("an answer");
         let shown = |reply: Packet| (reply.status, String::from_utf8_lossy(&reply.value).into_owned());
@@ -508,30 +508,30 @@ fn the_first_byte_decides_on_the_binary_protocol() {
     let mut both = Both::start(&[]);
     let mut binary = Binary::connect(&both.node);
     let answer = |status, value: &str| vec![(status, value.to_owned())];
-    assert_eq!(binary.ask(0x01, &[0, 0, 0, 7, 0, 0, 0, 0], "k", b"one"), answer(0, ""));
+    assert_eq!(binary.exchange(0x01, &[0, 0, 0, 7, 0, 0, 0, 0], "k", b"one"), answer(0, ""));
     both.memcached("get k", "VALUE k 7 3\none\nEND");
     both.redis("GET k", "\"one\"");
     both.redis("RPUSH list a", ":1");
     assert_eq!(
-        binary.ask(0x00, b"", "list", b""),
+        binary.exchange(0x00, b"", "list", b""),
         answer(0x84, "The key holds a value that is not a string")
     );
-    assert_eq!(binary.ask(0x09, b"", "nosuch", b""), []);
-    assert_eq!(binary.ask(0x09, b"", "list", b""), []);
-    assert_eq!(binary.ask(0x0b, b"", "", b""), answer(0, "1.6.45"));
-    assert_eq!(binary.ask(0x20, b"", "", b""), answer(0x81, "Unknown command"));
+    assert_eq!(binary.exchange(0x09, b"", "nosuch", b""), []);
+    assert_eq!(binary.exchange(0x09, b"", "list", b""), []);
+    assert_eq!(binary.exchange(0x0b, b"", "", b""), answer(0, "1.6.45"));
+    assert_eq!(binary.exchange(0x20, b"", "", b""), answer(0x81, "Unknown command"));
     // In the text protocol it is an ordinary byte.
     both.memcached("\u{80}x", "ERROR");
     let large = vec![b'x'; 2 << 20];
-    assert_eq!(binary.ask(0x01, &[0; 8], "k", &large), answer(3, "Too large."));
+    assert_eq!(binary.exchange(0x01, &[0; 8], "k", &large), answer(3, "Too large."));
     both.memcached("get k", "END");
     let big = vec![b'x'; 1 << 19];
-    assert_eq!(binary.ask(0x01, &[0; 8], "big", &big), answer(0, ""));
-    assert_eq!(binary.ask(0x00, b"", "big", b""), answer(0, &"x".repeat(1 << 19)));
-    let stats = binary.ask(0x10, b"", "", b"");
+    assert_eq!(binary.exchange(0x01, &[0; 8], "big", &big), answer(0, ""));
+    assert_eq!(binary.exchange(0x00, b"", "big", b""), answer(0, &"x".repeat(1 << 19)));
+    let stats = binary.exchange(0x10, b"", "", b"");
     assert!(stats.len() > 60 && stats[stats.len() - 1] == (0, String::new()));
-    assert_eq!(binary.ask(0x10, b"", "nosuch", b""), answer(1, "Not found"));
-    assert_eq!(binary.ask(0x18, b"", "", b""), []);
+    assert_eq!(binary.exchange(0x10, b"", "nosuch", b""), answer(1, "Not found"));
+    assert_eq!(binary.exchange(0x18, b"", "", b""), []);
     both.redis("DBSIZE", ":0");
     let quit = Packet::request(0x07, b"", b"", b"").bytes();
     assert_eq!(binary.0.last_words(&quit).expect("closes").len(), 1);

@@ -19,7 +19,7 @@ fn watchers_see_events() {
     let watch = |topics: &str| {
         let mut watcher = harness::raw(both.node.memcached_addr());
         // Requests after `watch` are ignored.
-        assert_eq!(ask(&mut watcher, &format!("watch {topics}\r\nget k\r\n")), "OK");
+        assert_eq!(first_line(&mut watcher, &format!("watch {topics}\r\nget k\r\n")), "OK");
         BufReader::new(watcher)
     };
     let next = |watcher: &mut BufReader<TcpStream>| {
@@ -28,7 +28,7 @@ fn watchers_see_events() {
         let is_own = |word: &&str| !["ts=", "gid=", "cfd=", "rport="].iter().any(|own| word.starts_with(own));
         line.split_whitespace().filter(is_own).collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(ask(&mut harness::raw(both.node.memcached_addr()), "watch nonsense\r\n"), "ERROR");
+    assert_eq!(first_line(&mut harness::raw(both.node.memcached_addr()), "watch nonsense\r\n"), "ERROR");
     let (mut fetchers, mut mutations) = (watch("fetchers"), watch("mutations evictions"));
     let (mut deletions, mut connections) = (watch("deletions"), watch("connevents"));
     both.memcached("set k,1 5 100 3\nbar", "STORED");
@@ -58,7 +58,7 @@ fn watchers_see_events() {
     ] {
         assert_eq!(next(&mut mutations), line);
     }
-    assert_eq!(ask(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
+    assert_eq!(first_line(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
     assert_eq!(next(&mut connections), "type=conn_new rip=127.0.0.1 transport=tcp");
     assert_eq!(next(&mut connections), "type=conn_close rip=127.0.0.1 transport=tcp reason=normal");
     harness::raw(both.node.memcached_addr()).write_all(b"GET / HTTP/1.1\r\n").expect("sent");
@@ -82,7 +82,7 @@ fn watchers_see_events() {
 fn slow_watchers_are_told_how_much_they_missed() {
     let mut both = Both::start(&[]);
     let mut watcher = harness::raw(both.node.memcached_addr());
-    assert_eq!(ask(&mut watcher, "watch fetchers\r\n"), "OK");
+    assert_eq!(first_line(&mut watcher, "watch fetchers\r\n"), "OK");
     // Far more events than the node and the sockets can buffer for the client.
     let keys = vec!["k".repeat(240); 100].join(" ");
     for _ in 0..600 {
@@ -144,7 +144,7 @@ fn the_crawler_is_the_housekeeping() {
 }
 
 /// Sends a request and reads one line of the reply.
-fn ask(client: &mut TcpStream, request: &str) -> String {
+fn first_line(client: &mut TcpStream, request: &str) -> String {
     client.write_all(request.as_bytes()).expect("sent");
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
@@ -159,7 +159,7 @@ fn ask(client: &mut TcpStream, request: &str) -> String {
 fn a_password_is_wanted_here_too() {
     let node = harness::node(&["--requirepass", "secret"]);
     let mut client = harness::raw(node.memcached_addr());
-    let mut ask = |request: &str| ask(&mut client, request);
+    let mut ask = |request: &str| first_line(&mut client, request);
     assert_eq!(ask("get k\r\n"), "CLIENT_ERROR unauthenticated");
     assert_eq!(ask("set k 0 0 1\r\nx\r\n"), "CLIENT_ERROR bad authentication token format");
     assert_eq!(ask("set k 0 0 13\r\ndefault wrong\r\n"), "CLIENT_ERROR authentication failure");
@@ -173,10 +173,10 @@ fn a_password_is_wanted_here_too() {
     redis.line("AUTH secret").expect("a reply");
     redis.line("ACL SETUSER carol on \">pass word\" ~* +get").expect("a reply");
     let mut carol = harness::raw(node.memcached_addr());
-    assert_eq!(self::ask(&mut carol, "set k 0 0 15\r\ncarol pass word\r\n"), "STORED");
+    assert_eq!(first_line(&mut carol, "set k 0 0 15\r\ncarol pass word\r\n"), "STORED");
     // Not even an error is a reply to `noreply`.
-    assert_eq!(self::ask(&mut carol, "set k 0 0 1 noreply\r\nx\r\nget k\r\n"), "END");
-    assert_eq!(self::ask(&mut carol, "set k 0 0 1\r\nx\r\n"), "CLIENT_ERROR permission denied");
+    assert_eq!(first_line(&mut carol, "set k 0 0 1 noreply\r\nx\r\nget k\r\n"), "END");
+    assert_eq!(first_line(&mut carol, "set k 0 0 1\r\nx\r\n"), "CLIENT_ERROR permission denied");
 }
 
 /// Strangers could make the node keep 8 MB for each connection.
@@ -201,7 +201,7 @@ fn a_file_says_who_may_come_in() {
     let error = both.redis.line(&set).expect("a reply").to_string();
     assert!(error.contains("line 1 is not user:password"), "{error}");
     both.redis("CONFIG GET memcached-auth-file", "[\"memcached-auth-file\" \"\"]");
-    assert_eq!(ask(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
+    assert_eq!(first_line(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
 
     std::fs::write(&file, "foo:bar\nbaz:q:x\n").expect("written");
     both.redis(&set, "+OK");
@@ -211,23 +211,26 @@ fn a_file_says_who_may_come_in() {
         harness::raw(both.node.memcached_addr()),
         harness::raw(both.node.memcached_addr()),
     );
-    assert_eq!(ask(&mut foo, "get k\r\n"), "CLIENT_ERROR unauthenticated");
-    assert_eq!(ask(&mut foo, "version\r\n"), "CLIENT_ERROR unauthenticated");
-    assert_eq!(ask(&mut foo, "set k 0 0 7\r\nfoo baz\r\n"), "CLIENT_ERROR authentication failure");
-    assert_eq!(ask(&mut foo, "set k 0 0 11\r\ndefault any\r\n"), "CLIENT_ERROR authentication failure");
-    assert_eq!(ask(&mut foo, "set k 0 0 7\r\nfoo bar\r\n"), "STORED");
-    assert_eq!(ask(&mut foo, "set k 0 0 2\r\nhi\r\n"), "STORED");
-    assert_eq!(ask(&mut baz, "set k 0 0 7\r\nbaz q:x\r\n"), "STORED");
-    assert_eq!(ask(&mut baz, "mg k v\r\n"), "VA 2");
+    assert_eq!(first_line(&mut foo, "get k\r\n"), "CLIENT_ERROR unauthenticated");
+    assert_eq!(first_line(&mut foo, "version\r\n"), "CLIENT_ERROR unauthenticated");
+    assert_eq!(first_line(&mut foo, "set k 0 0 7\r\nfoo baz\r\n"), "CLIENT_ERROR authentication failure");
+    assert_eq!(
+        first_line(&mut foo, "set k 0 0 11\r\ndefault any\r\n"),
+        "CLIENT_ERROR authentication failure"
+    );
+    assert_eq!(first_line(&mut foo, "set k 0 0 7\r\nfoo bar\r\n"), "STORED");
+    assert_eq!(first_line(&mut foo, "set k 0 0 2\r\nhi\r\n"), "STORED");
+    assert_eq!(first_line(&mut baz, "set k 0 0 7\r\nbaz q:x\r\n"), "STORED");
+    assert_eq!(first_line(&mut baz, "mg k v\r\n"), "VA 2");
     both.redis("GET k", "\"hi\"");
     assert_eq!(both.stat("auth_errors"), 2);
 
     // After the file is reloaded, authenticated connections stay logged in.
     std::fs::write(&file, "new:one\n").expect("written");
     both.redis(&set, "+OK");
-    assert_eq!(ask(&mut foo, "delete k\r\n"), "DELETED");
-    assert_eq!(ask(&mut other, "set k 0 0 7\r\nfoo bar\r\n"), "CLIENT_ERROR authentication failure");
-    assert_eq!(ask(&mut other, "set k 0 0 7\r\nnew one\r\n"), "STORED");
+    assert_eq!(first_line(&mut foo, "delete k\r\n"), "DELETED");
+    assert_eq!(first_line(&mut other, "set k 0 0 7\r\nfoo bar\r\n"), "CLIENT_ERROR authentication failure");
+    assert_eq!(first_line(&mut other, "set k 0 0 7\r\nnew one\r\n"), "STORED");
     // A rejected change does not affect the listener.
     let port = free_port().expect("a free port");
     let error =
@@ -235,7 +238,7 @@ fn a_file_says_who_may_come_in() {
     assert!(error.to_string().contains("memcached-auth-file"), "{error}");
     both.node.connect();
     both.redis("CONFIG SET memcached-auth-file \"\"", "+OK");
-    assert_eq!(ask(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
+    assert_eq!(first_line(&mut harness::raw(both.node.memcached_addr()), "version\r\n"), "VERSION 1.6.45");
 }
 
 #[test]
@@ -342,7 +345,7 @@ fn flush_all_and_shutdown_are_settings() {
         "CLIENT_ERROR flush_all not allowed\nVALUE k 0 1\nx\nEND",
     );
     let mut binary = Binary::connect(&both.node);
-    assert_eq!(binary.ask(0x08, b"", "", b""), vec![(0x20, "Auth failure.".to_owned())]);
+    assert_eq!(binary.exchange(0x08, b"", "", b""), vec![(0x20, "Auth failure.".to_owned())]);
     both.memcached(
         "shutdown\nshutdown x",
         "SERVER_ERROR: shutdown not enabled\nSERVER_ERROR: shutdown not enabled",
@@ -374,7 +377,7 @@ fn an_empty_node_has_no_bytes_and_who_sends_a_value_is_seen() {
     let mut both = Both::start(&[]);
     assert_eq!(both.stat("bytes"), 0);
     let mut sending = harness::raw(both.node.memcached_addr());
-    assert_eq!(ask(&mut sending, "version\r\nset k 0 0 1\r\n").split(' ').next(), Some("VERSION"));
+    assert_eq!(first_line(&mut sending, "version\r\nset k 0 0 1\r\n").split(' ').next(), Some("VERSION"));
     // Statistics become visible shortly after the reply.
     let mut looks = 0;
     let conns = loop {
@@ -387,6 +390,6 @@ fn an_empty_node_has_no_bytes_and_who_sends_a_value_is_seen() {
     assert_eq!(conns.matches(":state conn_nread").count(), 1, "{conns}");
     assert_eq!(conns.matches(":state conn_parse_cmd").count(), 1, "{conns}");
     assert!(conns.contains(&format!(":listen_addr tcp:{}\r\n", both.node.memcached_addr())), "{conns}");
-    assert_eq!(ask(&mut sending, "x\r\n"), "STORED");
+    assert_eq!(first_line(&mut sending, "x\r\n"), "STORED");
     assert!(both.stat("bytes") > 0);
 }

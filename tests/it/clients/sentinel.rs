@@ -9,12 +9,9 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, Value};
 
+use crate::harness::asking::reply_text;
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::{self, eventually, text};
-
-fn say(client: &mut Client, line: &str) -> String {
-    text(&client.line(line).expect("a reply"))
-}
 
 fn free_addr() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port().expect("a free port")))
@@ -181,30 +178,31 @@ fn the_port_follows_the_configuration_and_tells_nothing_of_the_data() {
     let (node, first) = node(&["--requirepass", "secret", "--notify-keyspace-events", "KEA"]);
     let (mut admin, mut client) = (node.connect(), connect(first));
     for line in ["SENTINEL MASTERS", "PUBLISH __sentinel__:hello text", "INFO"] {
-        assert!(say(&mut client, line).starts_with("NOAUTH"), "{line}");
+        assert!(reply_text(&mut client, line).starts_with("NOAUTH"), "{line}");
     }
-    assert_eq!([say(&mut admin, "AUTH secret"), say(&mut client, "AUTH secret")], ["OK"; 2]);
-    assert!(say(&mut client, "INFO server").contains(&format!("tcp_port:{}\r\n", first.port())));
-    assert!(say(&mut client, "CLIENT TRACKING on BCAST").starts_with("ERR BCAST"));
+    assert_eq!([reply_text(&mut admin, "AUTH secret"), reply_text(&mut client, "AUTH secret")], ["OK"; 2]);
+    assert!(reply_text(&mut client, "INFO server").contains(&format!("tcp_port:{}\r\n", first.port())));
+    assert!(reply_text(&mut client, "CLIENT TRACKING on BCAST").starts_with("ERR BCAST"));
     client.line("PSUBSCRIBE *").expect("a reply");
-    say(&mut admin, "SET key value");
+    reply_text(&mut admin, "SET key value");
     assert_eq!(admin.line("PUBLISH +switch-master forged").expect("a reply"), Value::Int(0));
     assert_eq!(text(&client.line("PING").expect("a reply").items()[0]), "pong");
 
     let second = free_addr();
     assert!(
-        say(&mut admin, &format!("CONFIG SET sentinel-port {}", node.resp_addr().port())).starts_with("ERR")
+        reply_text(&mut admin, &format!("CONFIG SET sentinel-port {}", node.resp_addr().port()))
+            .starts_with("ERR")
     );
-    assert_eq!(say(&mut admin, &format!("CONFIG SET sentinel-port {}", second.port())), "OK");
+    assert_eq!(reply_text(&mut admin, &format!("CONFIG SET sentinel-port {}", second.port())), "OK");
     assert!(TcpStream::connect(first).is_err());
     let elsewhere = SocketAddr::from(([127, 0, 0, 2], second.port()));
     assert!(TcpStream::connect(elsewhere).is_err());
-    assert_eq!(say(&mut admin, "CONFIG SET bind \"127.0.0.1 127.0.0.2\""), "OK");
+    assert_eq!(reply_text(&mut admin, "CONFIG SET bind \"127.0.0.1 127.0.0.2\""), "OK");
     let mut client = connect(elsewhere);
-    say(&mut client, "AUTH secret");
+    reply_text(&mut client, "AUTH secret");
     let master = client.line("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").expect("a reply");
     assert_eq!(master.to_string(), format!("[\"127.0.0.2\" \"{}\"]", node.resp_addr().port()));
-    assert_eq!(say(&mut admin, "CONFIG SET sentinel-port 0"), "OK");
+    assert_eq!(reply_text(&mut admin, "CONFIG SET sentinel-port 0"), "OK");
     assert!(TcpStream::connect(second).is_err());
 }
 
@@ -214,7 +212,10 @@ fn sentinels_name_each_other_and_announce_a_new_master() {
         (Cluster::start_with(3, &["--cluster-lease-time", "2000"]), [(); 2].map(|()| free_addr()));
     // The third node has no such port.
     for (node, addr) in cluster.nodes.iter().zip(addrs) {
-        assert_eq!(say(&mut node.connect(), &format!("CONFIG SET sentinel-port {}", addr.port())), "OK");
+        assert_eq!(
+            reply_text(&mut node.connect(), &format!("CONFIG SET sentinel-port {}", addr.port())),
+            "OK"
+        );
     }
     let ports = |client: &mut Client| -> Vec<String> {
         let others = client.line("SENTINEL SENTINELS mymaster").expect("a reply");
@@ -269,11 +270,11 @@ fn stackexchange_redis_finds_a_standalone_server() {
         assert_eq!(refused(introduction), [true; 4], "{introduction}");
     }
     assert_eq!(refused("CLIENT SETINFO lib-name redis-py"), [false; 4]);
-    assert_eq!(say(&mut node.connect(), "CONFIG SET cluster-view cluster"), "OK");
+    assert_eq!(reply_text(&mut node.connect(), "CONFIG SET cluster-view cluster"), "OK");
     assert_eq!(refused("CLIENT SETINFO lib-name SE.Redis"), [false, false, false, true]);
 
     let (_node, addr) = self::node(&[]);
     let mut client = connect(addr);
-    say(&mut client, "CLIENT SETINFO lib-name SE.Redis");
+    reply_text(&mut client, "CLIENT SETINFO lib-name SE.Redis");
     assert_eq!(client.line("SENTINEL MASTERS").expect("a reply").items().len(), 1);
 }

@@ -2,9 +2,9 @@
 
 mod faults;
 
+use crate::harness::asking::says;
 use crate::harness::aspnet::{PREFIX, Site, open_port};
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, eventually, node};
 use shoal_testkit::network::Network;
 use shoal_testkit::server::free_port;
@@ -79,7 +79,7 @@ fn play(seed: u64, requests: usize, sites: &mut [Site], model: &mut [Option<Sess
     for step in 0..requests {
         let id = rng.usize(..model.len());
         let (line, body, expected) = draw(&mut rng, id, &mut model[id]);
-        let answer = sites[rng.usize(..sites.len())].try_ask(&line, &body).expect("a reply");
+        let answer = sites[rng.usize(..sites.len())].try_request(&line, &body).expect("a reply");
         let headers = ["ActionFlags", "LockCookie", "Timeout"].map(|name| answer.number(name));
         assert_eq!((answer.status, headers, answer.body), expected, "seed {seed}, step {step}: {line}");
     }
@@ -111,7 +111,7 @@ fn an_administrator_sees_sessions_and_breaks_their_locks() {
         [("GET ann", 200), ("GET ann Exclusive:acquire", 200), ("GET ann", 423), ("HEAD ann", 200)]
     {
         say("EXPIRE # 100");
-        assert_eq!(site.ask(line).status, status, "{line}");
+        assert_eq!(site.request(line).status, status, "{line}");
         assert!((Some(1100)..=Some(1200)).contains(&say("TTL #").int()), "{line}");
     }
     let locks = say("ITEM.LOCKS");
@@ -122,16 +122,16 @@ fn an_administrator_sees_sessions_and_breaks_their_locks() {
     let tags = say("TAG.GET #");
     assert_eq!((say("TAG.SET # ann").int(), say("TAG.GET #")), (None, tags));
     assert_eq!(say("ITEM.BREAK #").int(), Some(1));
-    assert_eq!(site.ask("GET ann Exclusive:acquire").number("LockCookie"), Some(3));
+    assert_eq!(site.request("GET ann Exclusive:acquire").number("LockCookie"), Some(3));
     assert_eq!([site.put("ann", 2, b"late"), site.put("ann", 3, b"more")], [423, 200]);
     say("DEL #");
     assert_eq!(
-        [site.ask("GET ann").status, site.put("ann", 0, b"again"), site.ask("GET ann").status],
+        [site.request("GET ann").status, site.put("ann", 0, b"again"), site.request("GET ann").status],
         [404, 200, 200]
     );
     say("PEXPIRE # 1");
     eventually("it expires", || say("EXISTS #").int() == Some(0));
-    assert_eq!([site.ask("GET ann").status, site.ask("GET ann").status], [404; 2]);
+    assert_eq!([site.request("GET ann").status, site.request("GET ann").status], [404; 2]);
     // Other keys of the cache are out of its reach.
     say("SET token secret");
     site.0.get_mut().write_all(b"GET token HTTP/1.1\r\n\r\n").expect("sent");
@@ -148,7 +148,7 @@ fn bad_and_broken_requests_change_nothing() {
     assert_eq!(site.put("ann", 0, &large), 200);
     for line in ["POST ann", "PUT ann Timeout:soon", "PUT ann Origin:null", "GET ann Exclusive:release"] {
         assert_eq!(
-            site.try_ask(line, b"DELETE ann HTTP/1.1\r\n\r\n").expect("a reply").status,
+            site.try_request(line, b"DELETE ann HTTP/1.1\r\n\r\n").expect("a reply").status,
             400,
             "{line}"
         );
@@ -157,11 +157,11 @@ fn bad_and_broken_requests_change_nothing() {
         ["PUT ann Content-Length:10485761", "PUT ann nonsense", &format!("GET {}", "a".repeat(100_000))]
     {
         let mut site = Site::connect(addr);
-        assert_eq!(site.ask(line).status, 400, "{line:.40}");
+        assert_eq!(site.request(line).status, 400, "{line:.40}");
         assert!(site.answer().is_err(), "{line:.40}");
     }
     harness::raw(addr).write_all(b"PUT half HTTP/1.1\r\nContent-Length:10\r\n\r\n12345").expect("sent");
-    assert!(site.ask("GET ann").body == large);
+    assert!(site.request("GET ann").body == large);
     let mut admin = node.connect();
     eventually("the others have gone", || {
         crate::commands::keyspace::info(&mut admin, "connected_clients") == 2
@@ -189,7 +189,7 @@ fn other_machines_need_the_list_unless_the_node_is_open_to_all() {
         ("maxclients 1".into(), false),
     ] {
         assert!(says(&mut admin, &format!("CONFIG SET {setting}")).contains("OK"), "{setting}");
-        assert_eq!(Site::connect(addr).try_ask("GET ann", b"").is_ok(), is_admitted, "{setting}");
+        assert_eq!(Site::connect(addr).try_request("GET ann", b"").is_ok(), is_admitted, "{setting}");
     }
 }
 
@@ -202,16 +202,16 @@ fn a_page_that_has_given_up_takes_no_lock_and_open_connections_follow_the_settin
     says(&mut admin, "CLIENT PAUSE 100000 WRITE");
     let mut impatient = Site::connect(addr);
     impatient.0.get_ref().set_read_timeout(Some(std::time::Duration::from_millis(1))).expect("a socket");
-    assert!(impatient.try_ask("GET ann Exclusive:acquire", b"").is_err());
+    assert!(impatient.try_request("GET ann Exclusive:acquire", b"").is_err());
     eventually("it has arrived", || crate::commands::keyspace::info(&mut admin, "connected_clients") == 4);
     drop(impatient);
     eventually("it has gone", || crate::commands::keyspace::info(&mut admin, "connected_clients") == 3);
     says(&mut admin, "CLIENT UNPAUSE");
-    assert_eq!(sites[0].ask("GET ann").status, 200);
+    assert_eq!(sites[0].request("GET ann").status, 200);
     for (site, settings) in
         sites.iter_mut().zip(["state-server-allow 192.0.2.1", "state-server-allow '' state-server-port 0"])
     {
         assert_eq!(says(&mut admin, &format!("CONFIG SET {settings}")), "+OK");
-        assert_eq!(site.ask("GET ann").status, 400, "{settings}");
+        assert_eq!(site.request("GET ann").status, 400, "{settings}");
     }
 }

@@ -8,6 +8,8 @@ mod items;
 mod single;
 mod values;
 
+use crate::harness::asking::reply_to;
+use crate::harness::text_or_notation;
 use shoal::Node;
 use shoal::config::Config;
 use shoal_testkit::resp::Client;
@@ -37,14 +39,13 @@ fn client(node: &Node) -> Client {
 }
 
 /// The reply that a [`client`] gets to `line`: its text, or else its notation.
-fn ask(node: &Node, line: &str) -> String {
-    let reply = client(node).line(line).expect("a reply");
-    reply.text().map_or_else(|| reply.to_string(), |text| String::from_utf8_lossy(text).into_owned())
+fn plain_reply(node: &Node, line: &str) -> String {
+    text_or_notation(&reply_to(&mut client(node), line))
 }
 
 /// The number after `name:` in INFO.
 fn figure(node: &Node, name: &str) -> u64 {
-    let info = ask(node, "INFO");
+    let info = plain_reply(node, "INFO");
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect(name)
 }
 

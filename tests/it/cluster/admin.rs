@@ -14,7 +14,8 @@ use crate::harness::cluster::{
 /// Maximum time for a requested change.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn ask(node: &Server, line: &str) -> String {
+/// The notation of the reply on a new connection, but only the text of a bulk string.
+fn ask_unquoted(node: &Server, line: &str) -> String {
     let reply = node.connect().line(line).unwrap_or_else(|error| panic!("{line}: {error}"));
     match &reply {
         Value::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
@@ -23,7 +24,7 @@ fn ask(node: &Server, line: &str) -> String {
 }
 
 fn id(node: &Server) -> String {
-    ask(node, "CLUSTER MYID")
+    ask_unquoted(node, "CLUSTER MYID")
 }
 
 /// The primary of every slot in `range`, if it is the same for all.
@@ -45,7 +46,7 @@ fn primary_of(node: &Server, range: std::ops::RangeInclusive<i64>) -> Option<Str
 
 /// Whether all manually placed partitions are where they were placed.
 fn is_placed(node: &Server) -> bool {
-    let status = ask(node, "CLUSTER STATUS");
+    let status = ask_unquoted(node, "CLUSTER STATUS");
     let line = status.lines().find(|line| line.starts_with("placed by hand"));
     line.is_some_and(|line| {
         let numbers: Vec<&str> = line.split(' ').filter(|word| word.parse::<u16>().is_ok()).collect();
@@ -64,30 +65,33 @@ fn a_node_is_drained_under_load_stopped_and_forgotten() {
             .map(|(name, node)| Writer::start(name.to_string(), node.resp_addr(), 100))
             .collect();
         let third = id(&cluster.nodes[2]);
-        let told = ask(&cluster.nodes[0], &format!("CLUSTER DRAIN {third} DRYRUN"));
+        let told = ask_unquoted(&cluster.nodes[0], &format!("CLUSTER DRAIN {third} DRYRUN"));
         assert!(told.starts_with("dry run, nothing is changed: "), "{told}");
-        assert!(!ask(&cluster.nodes[1], "CLUSTER STATUS").contains("draining"), "a dry run changes nothing");
+        assert!(
+            !ask_unquoted(&cluster.nodes[1], "CLUSTER STATUS").contains("draining"),
+            "a dry run changes nothing"
+        );
         // Any node accepts the command, and nodes can be named in any form.
         let address = cluster.nodes[2].resp_addr().to_string();
-        assert_eq!(ask(&cluster.nodes[1], &format!("CLUSTER DRAIN {address}")), "+OK");
+        assert_eq!(ask_unquoted(&cluster.nodes[1], &format!("CLUSTER DRAIN {address}")), "+OK");
         cluster.await_that("a drained node is empty", || {
-            ask(&cluster.nodes[1], "CLUSTER STATUS").contains("drained: ")
+            ask_unquoted(&cluster.nodes[1], "CLUSTER STATUS").contains("drained: ")
                 && slots(&cluster.nodes[0]).is_ok_and(|slots| {
                     slots.iter().all(|(holders, _)| holders.len() == 2 && !holders.contains(&third))
                 })
         });
-        let refused = ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}"));
+        let refused = ask_unquoted(&cluster.nodes[0], &format!("CLUSTER FORGET {third}"));
         assert!(refused.starts_with("-ERR that node is up"), "{refused}");
         let victim = cluster.nodes.remove(2);
         signal(&victim, "TERM");
         cluster.await_that("a stopped node is forgotten", || {
-            ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")) == "+OK"
+            ask_unquoted(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")) == "+OK"
         });
         cluster.await_that("nobody speaks of it any more", || {
-            cluster.nodes.iter().all(|node| !ask(node, "CLUSTER NODES").contains(&third))
+            cluster.nodes.iter().all(|node| !ask_unquoted(node, "CLUSTER NODES").contains(&third))
         });
         assert_eq!(
-            ask(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")),
+            ask_unquoted(&cluster.nodes[0], &format!("CLUSTER FORGET {third}")),
             format!("-ERR Unknown node {third}")
         );
         drop(victim);
@@ -104,24 +108,26 @@ fn a_node_is_drained_under_load_stopped_and_forgotten() {
 fn a_node_is_named_by_its_host_name_or_by_what_it_announces() {
     let mut cluster = Cluster::start(3);
     let (third, port) = (id(&cluster.nodes[2]), cluster.nodes[2].resp_addr().port());
-    let dry_run = |name: &str| ask(&cluster.nodes[0], &format!("CLUSTER DRAIN {name} DRYRUN"));
+    let dry_run = |name: &str| ask_unquoted(&cluster.nodes[0], &format!("CLUSTER DRAIN {name} DRYRUN"));
     let announce = "CONFIG SET cluster-announce-hostname cache.invalid cluster-announce-client-port 1";
-    assert_eq!(ask(&cluster.nodes[2], announce), "+OK");
+    assert_eq!(ask_unquoted(&cluster.nodes[2], announce), "+OK");
     for name in [&format!("localhost:{port}"), "CACHE.invalid:1", "127.0.0.1:1"] {
         cluster.await_that(name, || dry_run(name) == dry_run(&third));
     }
     assert_eq!(dry_run(&format!("127.0.0.9:{port}")), format!("-ERR Unknown node 127.0.0.9:{port}"));
-    assert_eq!(ask(&cluster.nodes[1], announce), "+OK");
+    assert_eq!(ask_unquoted(&cluster.nodes[1], announce), "+OK");
     cluster.await_that("the name is ambiguous", || dry_run("cache.invalid:1").contains("several nodes"));
 
-    assert_eq!(ask(&cluster.nodes[0], &format!("CLUSTER MOVE 0-63 localhost:{port}")), "+OK");
+    assert_eq!(ask_unquoted(&cluster.nodes[0], &format!("CLUSTER MOVE 0-63 localhost:{port}")), "+OK");
     cluster.await_that("it serves them", || primary_of(&cluster.nodes[0], 0..=63).as_ref() == Some(&third));
     let forget = format!("CLUSTER FORGET localhost:{port}");
-    assert!(ask(&cluster.nodes[0], &forget).starts_with("-ERR that node is up"));
+    assert!(ask_unquoted(&cluster.nodes[0], &forget).starts_with("-ERR that node is up"));
     let stopped = cluster.nodes.remove(2);
     signal(&stopped, "TERM");
-    cluster.await_that("it is forgotten", || ask(&cluster.nodes[0], &forget) == "+OK");
-    cluster.await_that("it is not listed", || !ask(&cluster.nodes[0], "CLUSTER NODES").contains(&third));
+    cluster.await_that("it is forgotten", || ask_unquoted(&cluster.nodes[0], &forget) == "+OK");
+    cluster.await_that("it is not listed", || {
+        !ask_unquoted(&cluster.nodes[0], "CLUSTER NODES").contains(&third)
+    });
 }
 
 #[test]
@@ -131,31 +137,34 @@ fn slots_go_where_they_are_moved_and_stay_until_the_plan_has_them_back() {
     let before = slots(asked).expect("slots")[0].0[0].clone();
     let target = cluster.nodes.iter().map(id).find(|id| *id != before).expect("another node");
     for i in 0..200 {
-        assert_eq!(ask(asked, &format!("SET key:{i} {i}")), "+OK");
+        assert_eq!(ask_unquoted(asked, &format!("SET key:{i} {i}")), "+OK");
     }
-    let told = ask(asked, &format!("CLUSTER MOVE 0-2047 {target} DRYRUN"));
+    let told = ask_unquoted(asked, &format!("CLUSTER MOVE 0-2047 {target} DRYRUN"));
     assert!(told.contains("handed over by"), "{told}");
-    assert!(!ask(asked, "CLUSTER STATUS").contains("placed by hand"), "a dry run changes nothing");
-    assert_eq!(ask(asked, &format!("CLUSTER MOVE 0-2047 {target}")), "+OK");
+    assert!(!ask_unquoted(asked, "CLUSTER STATUS").contains("placed by hand"), "a dry run changes nothing");
+    assert_eq!(ask_unquoted(asked, &format!("CLUSTER MOVE 0-2047 {target}")), "+OK");
     cluster.await_that("moved slots are served by their node", || {
         primary_of(&cluster.nodes[2], 0..=2047).as_ref() == Some(&target)
     });
     cluster.settle(3);
     assert_eq!(primary_of(asked, 0..=2047), Some(target.clone()), "{}", cluster.status());
-    assert!(ask(asked, "CLUSTER STATUS").contains("placed by hand: 32 partitions, 32 of them there"));
-    assert_eq!(ask(asked, "DBSIZE"), ":200");
+    assert!(
+        ask_unquoted(asked, "CLUSTER STATUS").contains("placed by hand: 32 partitions, 32 of them there")
+    );
+    assert_eq!(ask_unquoted(asked, "DBSIZE"), ":200");
     for i in 0..200 {
-        assert_eq!(ask(asked, &format!("GET key:{i}")), i.to_string());
+        assert_eq!(ask_unquoted(asked, &format!("GET key:{i}")), i.to_string());
     }
     // A node takes over partitions of which it has copies.
     let me = cluster.nodes.iter().find(|node| id(node) != target).expect("another node");
-    assert_eq!(ask(me, "CLUSTER FAILOVER"), "+OK");
+    assert_eq!(ask_unquoted(me, "CLUSTER FAILOVER"), "+OK");
     cluster.await_that("what was taken over by hand is there", || is_placed(asked));
-    assert_eq!(ask(asked, "CLUSTER REBALANCE"), "+OK");
-    cluster
-        .await_that("nothing is placed by hand", || !ask(asked, "CLUSTER STATUS").contains("placed by hand"));
+    assert_eq!(ask_unquoted(asked, "CLUSTER REBALANCE"), "+OK");
+    cluster.await_that("nothing is placed by hand", || {
+        !ask_unquoted(asked, "CLUSTER STATUS").contains("placed by hand")
+    });
     cluster.settle(3);
-    assert_eq!(ask(asked, "CLUSTER COPIES 3"), "+OK");
+    assert_eq!(ask_unquoted(asked, "CLUSTER COPIES 3"), "+OK");
     cluster.await_that("every partition has three copies", || {
         slots(asked).is_ok_and(|slots| slots.iter().all(|(holders, _)| holders.len() == 3))
     });
@@ -173,11 +182,11 @@ fn slots_go_where_they_are_moved_and_stay_until_the_plan_has_them_back() {
         ("CLUSTER COPIES x", "-ERR value is not an integer"),
         ("CLUSTER FAILOVER SOON", "-ERR syntax error"),
     ] {
-        let reply = ask(asked, &line.replace("ID", &target));
+        let reply = ask_unquoted(asked, &line.replace("ID", &target));
         assert!(reply.starts_with(error), "{line}: {reply}");
     }
     let myself = id(asked);
-    assert!(ask(asked, &format!("CLUSTER FORGET {myself}")).starts_with("-ERR I tried hard"));
+    assert!(ask_unquoted(asked, &format!("CLUSTER FORGET {myself}")).starts_with("-ERR I tried hard"));
 }
 
 #[test]
@@ -197,7 +206,7 @@ fn readonly_connections_are_answered_out_of_copies() {
         }
     }
     let counted = |node: &Server| {
-        let info = ask(node, "INFO cluster");
+        let info = ask_unquoted(node, "INFO cluster");
         let count = info.lines().find_map(|line| line.strip_prefix("shoal_requests_served_for_others:"));
         count.expect("a field").parse::<u64>().expect("a number")
     };
@@ -251,7 +260,7 @@ fn clients_are_sent_to_who_serves_a_key_where_that_is_wanted() {
                 break;
             };
             let (slot, address) = rest.split_once(' ').expect("a slot and an address");
-            assert_eq!(ask(&cluster.nodes[0], &format!("CLUSTER KEYSLOT k{i}")), format!(":{slot}"));
+            assert_eq!(ask_unquoted(&cluster.nodes[0], &format!("CLUSTER KEYSLOT k{i}")), format!(":{slot}"));
             at = addresses.iter().position(|known| known == address).expect("one of the nodes");
             hops += 1;
             assert!(hops < 1000, "k{i} is served nowhere");
@@ -289,7 +298,7 @@ fn clients_are_sent_to_who_serves_a_key_where_that_is_wanted() {
         .map(|client| client.line("PUBSUB NUMSUB news").expect("a reply").to_string())
         .collect();
     assert_eq!(counts.iter().filter(|count| count.contains(":1")).count(), 1, "{counts:?}");
-    let info = ask(&cluster.nodes[0], "INFO");
+    let info = ask_unquoted(&cluster.nodes[0], "INFO");
     assert!(info.contains("cluster_enabled:1") && info.contains("redis_mode:cluster"), "{info}");
     // After READONLY, a copy is read.
     let mut reader = cluster.nodes[0].connect();
@@ -331,7 +340,9 @@ fn copies_are_what_their_primaries_are() {
         let mut waiting = one.connect();
         waiting.send(&["BLPOP", &format!("{t}text"), &format!("{t}queue"), "0"]).expect("sent");
         cluster.await_that("it waits", || {
-            [one, other].iter().any(|node| ask(node, "INFO clients").contains("total_blocking_keys:2"))
+            [one, other]
+                .iter()
+                .any(|node| ask_unquoted(node, "INFO clients").contains("total_blocking_keys:2"))
         });
         for line in [
             "SET @text x",
@@ -349,11 +360,11 @@ fn copies_are_what_their_primaries_are() {
             "HSET @hash a 1 b 2 c 3",
             "HPEXPIRE @hash 1 FIELDS 2 a b",
         ] {
-            let reply = ask(other, &line.replace('@', t));
+            let reply = ask_unquoted(other, &line.replace('@', t));
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
         assert!(waiting.recv().expect("a reply").to_string().contains("job"));
-        cluster.await_that("fields expire", || ask(one, &format!("HLEN {t}hash")) == ":1");
+        cluster.await_that("fields expire", || ask_unquoted(one, &format!("HLEN {t}hash")) == ":1");
     }
     let look = || -> Vec<String> {
         let questions = [
@@ -374,7 +385,7 @@ fn copies_are_what_their_primaries_are() {
     };
     let before = look();
     for node in [other, one] {
-        assert_eq!(ask(node, "CLUSTER FAILOVER"), "+OK");
+        assert_eq!(ask_unquoted(node, "CLUSTER FAILOVER"), "+OK");
         // All partitions change hands: the node now serves those of which it had copies, and the other node
         // the rest.
         cluster.await_that("it serves what it was a copy of", || is_placed(one));
@@ -421,14 +432,15 @@ fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
     let (own, queue) = (&cluster.nodes[0], key_at(&cluster.nodes[1], "queue"));
     let mut client = own.connect();
     client.send_raw(format!("BLPOP {queue} 0\r\nLLEN {queue}\r\n").as_bytes()).expect("sent");
-    let is_blocked = || ask(own, "INFO clients").contains("\nblocked_clients:1\r");
+    let is_blocked = || ask_unquoted(own, "INFO clients").contains("\nblocked_clients:1\r");
     cluster.await_that("it waits", is_blocked);
-    let first = ask(own, &format!("CLUSTER KEYSLOT {queue}"))[1..].parse::<i64>().expect("a slot") / 64 * 64;
-    assert_eq!(ask(own, &format!("CLUSTER MOVE {first}-{} {}", first + 63, id(own))), "+OK");
+    let first =
+        ask_unquoted(own, &format!("CLUSTER KEYSLOT {queue}"))[1..].parse::<i64>().expect("a slot") / 64 * 64;
+    assert_eq!(ask_unquoted(own, &format!("CLUSTER MOVE {first}-{} {}", first + 63, id(own))), "+OK");
     cluster.await_that("it waits at its own node", || {
-        ask(own, "INFO clients").contains("total_blocking_keys:1\r")
+        ask_unquoted(own, "INFO clients").contains("total_blocking_keys:1\r")
     });
-    assert_eq!(ask(own, &format!("RPUSH {queue} first second")), ":2");
+    assert_eq!(ask_unquoted(own, &format!("RPUSH {queue} first second")), ":2");
     assert_eq!(client.recv().expect("a reply").to_string(), format!(r#"["{queue}" "first"]"#));
     assert_eq!(client.recv().expect("a reply"), Value::Int(1));
 }
@@ -441,7 +453,7 @@ mod long {
         let cluster = Cluster::start(3);
         let blocked = || -> i64 {
             let count = |node| {
-                let info = ask(node, "INFO clients");
+                let info = ask_unquoted(node, "INFO clients");
                 let line = info.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
                 line.and_then(|count| count.parse::<i64>().ok()).expect("a count")
             };
@@ -450,7 +462,7 @@ mod long {
         for (i, to) in cluster.nodes.iter().cycle().take(4).enumerate() {
             let (key, stream, ranked, never) =
                 (format!("q{i}"), format!("{{q{i}}}s"), format!("{{q{i}}}z"), format!("{{q{i}}}n"));
-            let slot: i64 = ask(to, &format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
+            let slot: i64 = ask_unquoted(to, &format!("CLUSTER KEYSLOT {key}"))[1..].parse().expect("a slot");
             let range = slot / 64 * 64..=slot / 64 * 64 + 63;
             let mut waiting = Vec::new();
             for node in &cluster.nodes {
@@ -470,7 +482,10 @@ mod long {
             }
             cluster.await_that("all wait", || blocked() == waiting.len() as i64);
             let target = id(to);
-            assert_eq!(ask(to, &format!("CLUSTER MOVE {}-{} {target}", range.start(), range.end())), "+OK");
+            assert_eq!(
+                ask_unquoted(to, &format!("CLUSTER MOVE {}-{} {target}", range.start(), range.end())),
+                "+OK"
+            );
             cluster.await_that("a moved slot is served by its node", || {
                 primary_of(to, range.clone()).as_ref() == Some(&target)
             });
@@ -532,8 +547,8 @@ mod long {
         }
         // A standalone server has no replicas; in a cluster, each key has one.
         for (view, count) in [("standalone", 0), ("cluster", 1)] {
-            ask(&cluster.nodes[0], &format!("CONFIG SET cluster-view {view}"));
-            let info = ask(&cluster.nodes[0], "INFO replication");
+            ask_unquoted(&cluster.nodes[0], &format!("CONFIG SET cluster-view {view}"));
+            let info = ask_unquoted(&cluster.nodes[0], "INFO replication");
             assert!(
                 info.contains("role:master") && info.contains(&format!("connected_slaves:{count}\r")),
                 "{info}"
@@ -542,8 +557,8 @@ mod long {
             let role = cluster.nodes[0].connect().line("ROLE").expect("a reply");
             assert_eq!(role.items()[2].items().len(), count, "{role}");
         }
-        ask(&cluster.nodes[0], "CONFIG SET cluster-view standalone");
-        let info = ask(&cluster.nodes[0], "INFO cluster");
+        ask_unquoted(&cluster.nodes[0], "CONFIG SET cluster-view standalone");
+        let info = ask_unquoted(&cluster.nodes[0], "INFO cluster");
         assert!(info.contains("cluster_enabled:0") && info.contains("shoal_cluster_nodes_up:3"), "{info}");
         let mut client = cluster.nodes[0].connect();
         // A client that disconnects must not leave a pending WAIT behind.
@@ -610,22 +625,23 @@ mod long {
         witnesses.iter().for_each(|witness| signal(witness, "STOP"));
         let mut first = node.connect();
         first.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
-        harness::eventually("it holds here", || ask(node, "CONFIG GET cache").contains("pages"));
+        harness::eventually("it holds here", || ask_unquoted(node, "CONFIG GET cache").contains("pages"));
         let mut other = node.connect();
         other.send(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]).expect("sent");
         let mut second = node.connect();
         second.send(&["CACHE", "SET", "pages", "db=1"]).expect("sent");
         let [replies @ .., second] = [first, other, second]
             .map(|mut client| client.recv_within(PATIENCE).expect("it stays").expect("a reply").to_string());
-        let left = ask(node, "CONFIG GET cache maxmemory-policy");
+        let left = ask_unquoted(node, "CONFIG GET cache maxmemory-policy");
         witnesses.iter().for_each(|witness| signal(witness, "CONT"));
         assert!(
             replies.iter().all(|reply| reply.starts_with("-UNKNOWN")) && second.starts_with('-'),
             "{replies:?} {second}"
         );
         assert!(!left.contains("pages") && left.contains("noeviction"), "{left}");
-        cluster.await_that("changes work again", || ask(node, "CACHE SET later db=2") == "+OK");
-        cluster
-            .await_that("the others get them", || ask(&witnesses[0], "CONFIG GET cache").contains("later"));
+        cluster.await_that("changes work again", || ask_unquoted(node, "CACHE SET later db=2") == "+OK");
+        cluster.await_that("the others get them", || {
+            ask_unquoted(&witnesses[0], "CONFIG GET cache").contains("later")
+        });
     }
 }

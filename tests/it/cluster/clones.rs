@@ -1,7 +1,8 @@
 //! A node that starts with a copy of a member's `dir`.
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, serves, signal};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::eventually;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

@@ -14,8 +14,8 @@ use std::path::Path;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, cluster_port};
-use crate::harness::disk::says;
 use crate::harness::{BINARY, text};
 
 /// Starts a gateway that knows only the first node, and waits until it serves.

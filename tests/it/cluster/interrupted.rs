@@ -1,7 +1,8 @@
 //! Changes that take several steps are finished, whatever becomes of the node or the client that has begun them.
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, member, signal};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

@@ -11,8 +11,9 @@ use shoal_testkit::server::{Place, free_port};
 use tokio::io::AsyncWriteExt;
 
 use crate::harness;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, cluster_port, member, member_with, signal};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::slow_way::{SlowWay, Speed};
 use crate::scripting::scripts::pipeline;
 

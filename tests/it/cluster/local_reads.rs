@@ -28,7 +28,8 @@ fn start(directives: &[&str]) -> Cluster {
     cluster
 }
 
-fn ask(client: &mut Client, lines: &str) -> String {
+/// Sends `lines`, separated by `; `, as a pipeline.
+fn last_reply(client: &mut Client, lines: &str) -> String {
     pipeline(client, lines.split("; ")).pop().expect("a reply")
 }
 
@@ -49,7 +50,7 @@ fn read_locally(node: &Server, mut read: impl FnMut() -> String) -> String {
 
 /// Waits until `node` has a lease on `key`, and that is clean. This does not count as a use of it.
 fn await_lease(node: &Server, client: &mut Client, key: &str) {
-    read_locally(node, || ask(client, &format!("EXISTS {key}")));
+    read_locally(node, || last_reply(client, &format!("EXISTS {key}")));
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn commands_transactions_and_scripts_read_copies() {
     let library = "#!lua name=reads\nredis.register_function{function_name='peek', flags={'no-writes'}, \
                    callback=function(keys) return redis.call('GET', keys[1]) end}";
     for client in [&mut client, &mut lone.connect()] {
-        ask(
+        last_reply(
             client,
             &format!("MSET {a} 1 {b} 2 {c} 3; SADD {{{b}}}s x y; SADD {{{c}}}s y; XADD {{{b}}}x 1-1 f v"),
         );
@@ -82,15 +83,18 @@ fn commands_transactions_and_scripts_read_copies() {
         format!("FCALL peek 1 {c}"),
     ] {
         println!("{lines}");
-        assert_eq!(read_locally(node, || ask(&mut client, &lines)), ask(&mut lone.connect(), &lines));
+        assert_eq!(
+            read_locally(node, || last_reply(&mut client, &lines)),
+            last_reply(&mut lone.connect(), &lines)
+        );
     }
     for script in ["for i = 1, 2e7 do end return 1", "return redis.call('OBJECT', 'REFCOUNT', KEYS[1]) and 1"]
     {
         await_lease(node, &mut client, &b);
-        assert_eq!(ask(&mut client, &format!("EVAL_RO \"{script}\" 1 {b}")), ":1");
+        assert_eq!(last_reply(&mut client, &format!("EVAL_RO \"{script}\" 1 {b}")), ":1");
     }
     let strays = format!("EVAL_RO \"return redis.call('STRLEN', ARGV[1])\" 1 {b} {c}");
-    assert_eq!(ask(&mut client, &strays), ":1");
+    assert_eq!(last_reply(&mut client, &strays), ":1");
 }
 
 #[test]
@@ -128,7 +132,7 @@ fn a_read_does_not_overtake_the_writes_of_its_pipeline() {
     for (len, write) in (1..).zip(writes.iter().chain(&writes)) {
         await_lease(node, &mut client, &key);
         let write = write.replace('#', &"x".repeat(len));
-        assert_eq!(ask(&mut client, &format!("{write}; STRLEN {key}")), format!(":{len}"), "{write}");
+        assert_eq!(last_reply(&mut client, &format!("{write}; STRLEN {key}")), format!(":{len}"), "{write}");
     }
     await_lease(node, &mut client, &key);
     let replies = node.connect_memcached().line(&format!("set {key} 0 0 1 noreply\r\nm\r\nmg {key} s"));
@@ -141,8 +145,8 @@ fn settings_and_watchers_keep_reads_at_the_primary() {
     let (node, key) = (&cluster.nodes[0], key_at(&cluster.nodes[1], "key"));
     let is_forwarded_after = |lines: &str| {
         let (mut client, before) = (node.connect(), local_reads(node));
-        assert_eq!(ask(&mut client, lines), "+OK");
-        assert_eq!(ask(&mut client, &format!("EXISTS {key}")), ":0");
+        assert_eq!(last_reply(&mut client, lines), "+OK");
+        assert_eq!(last_reply(&mut client, &format!("EXISTS {key}")), ":0");
         assert_eq!(local_reads(node), before, "{lines}");
     };
     for lines in ["SELECT 1", "SELECT 2", "CLIENT TRACKING ON", &format!("WATCH {key}")] {
@@ -151,14 +155,15 @@ fn settings_and_watchers_keep_reads_at_the_primary() {
     }
     let mut client = cluster.nodes[2].connect();
     await_lease(node, &mut node.connect(), &key);
-    ask(&mut client, "CLIENT TRACKING ON BCAST PREFIX key");
+    last_reply(&mut client, "CLIENT TRACKING ON BCAST PREFIX key");
     is_forwarded_after("SELECT 0");
-    ask(&mut client, "CLIENT TRACKING OFF");
+    last_reply(&mut client, "CLIENT TRACKING OFF");
     await_lease(node, &mut node.connect(), &key);
     is_forwarded_after("CONFIG SET read-from primary");
-    assert_eq!(ask(&mut client, "CACHE SET far read-from=local; SELECT 1"), "+OK");
+    assert_eq!(last_reply(&mut client, "CACHE SET far read-from=local; SELECT 1"), "+OK");
     await_lease(&cluster.nodes[2], &mut client, &key);
     assert!(
-        ask(&mut client, "CACHE SET hasty read-from=local").contains("needs replicated=yes and ack=copy")
+        last_reply(&mut client, "CACHE SET hasty read-from=local")
+            .contains("needs replicated=yes and ack=copy")
     );
 }

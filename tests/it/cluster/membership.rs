@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use shoal_testkit::Server;
 
+use crate::harness::asking::reply_to;
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::slow_way::{self, Speed};
-use crate::harness::{self, text};
+use crate::harness::{self, text, text_or_notation};
 
 const KEYS: &str = "a b c d e f g h i j k l";
 
-fn ask(node: &Server, request: &str) -> String {
-    let reply = node.connect().line(request).expect("a reply");
-    if reply.text().is_some() { text(&reply) } else { reply.to_string() }
+fn plain_reply(node: &Server, request: &str) -> String {
+    text_or_notation(&reply_to(&mut node.connect(), request))
 }
 
 fn write_keys(node: &Server) {
     let pairs: Vec<String> = KEYS.split(' ').map(|key| format!("{key} 1")).collect();
-    assert_eq!(ask(node, &format!("MSET {}", pairs.join(" "))), "OK");
+    assert_eq!(plain_reply(node, &format!("MSET {}", pairs.join(" "))), "OK");
 }
 
 fn has_keys(node: &Server) -> bool {
-    ask(node, &format!("EXISTS {KEYS}")) == ":12"
+    plain_reply(node, &format!("EXISTS {KEYS}")) == ":12"
 }
 
 /// Three nodes whose links have `speed`.
@@ -31,8 +31,9 @@ fn distant(speed: &Speed) -> Cluster {
 }
 
 fn set_lease_time(cluster: &Cluster, lease_ms: u64) {
-    assert_eq!(ask(&cluster.nodes[1], &format!("CONFIG SET cluster-lease-time {lease_ms}")), "OK");
-    let knows = |node| ask(node, "INFO cluster").contains(&format!("shoal_lease_time_ms:{lease_ms}\r"));
+    assert_eq!(plain_reply(&cluster.nodes[1], &format!("CONFIG SET cluster-lease-time {lease_ms}")), "OK");
+    let knows =
+        |node| plain_reply(node, "INFO cluster").contains(&format!("shoal_lease_time_ms:{lease_ms}\r"));
     cluster.await_that("leases have that length", || cluster.nodes.iter().all(knows));
 }
 
@@ -43,16 +44,16 @@ fn nodes_that_are_said_to_be_drained_may_be_killed_together() {
     write_keys(&cluster.nodes[0]);
     let going = [0, 1].map(|at| cluster.nodes[at].resp_addr());
     for address in going {
-        assert_eq!(ask(&cluster.nodes[2], &format!("CLUSTER DRAIN {address}")), "OK");
+        assert_eq!(plain_reply(&cluster.nodes[2], &format!("CLUSTER DRAIN {address}")), "OK");
     }
     cluster.await_that("both are drained", || {
-        let status = ask(&cluster.nodes[2], "CLUSTER STATUS");
+        let status = plain_reply(&cluster.nodes[2], "CLUSTER STATUS");
         going.iter().all(|address| status.contains(&format!("drained: {address}")))
     });
     cluster.nodes.drain(..2);
     for address in going {
         let forget = format!("CLUSTER FORGET {address}");
-        cluster.await_that("it is forgotten", || ask(&cluster.nodes[0], &forget) == "OK");
+        cluster.await_that("it is forgotten", || plain_reply(&cluster.nodes[0], &forget) == "OK");
     }
     assert!(has_keys(&cluster.nodes[0]));
 }
@@ -78,7 +79,9 @@ fn a_large_library_reaches_all_nodes_at_4_mbit() {
     );
     let loaded = cluster.nodes[1].connect().call(&["FUNCTION", "LOAD", &code]).expect("a reply");
     assert_eq!(text(&loaded), "l", "{}", cluster.logs());
-    cluster.await_that("all have it", || cluster.nodes.iter().all(|node| ask(node, "FCALL f 0") == ":1"));
+    cluster.await_that("all have it", || {
+        cluster.nodes.iter().all(|node| plain_reply(node, "FCALL f 0") == ":1")
+    });
     write_keys(&cluster.nodes[2]);
 }
 
@@ -92,7 +95,7 @@ fn status_and_info_tell_that_nothing_is_served_without_a_majority() {
         others().for_each(|node| signal(node, "STOP"));
         let node = &cluster.nodes[survivor];
         harness::eventually("INFO tells", || {
-            let info = ask(node, "INFO cluster");
+            let info = plain_reply(node, "INFO cluster");
             [
                 "nodes_up:1",
                 "partitions_unserved:256",
@@ -103,13 +106,14 @@ fn status_and_info_tell_that_nothing_is_served_without_a_majority() {
             .iter()
             .all(|field| info.contains(&format!("_{field}\r")))
         });
-        let status = ask(node, "CLUSTER STATUS");
+        let status = plain_reply(node, "CLUSTER STATUS");
         for said in ["led by nobody", "1 up, 2 needed", "256 that nobody serves", "left to do: unknown"] {
             assert!(status.contains(said), "{said}: {status}");
         }
         others().for_each(|node| signal(node, "CONT"));
         cluster.settle(3);
-        cluster.await_that("all are reached", || !ask(node, "CLUSTER STATUS").contains("not reached"));
+        cluster
+            .await_that("all are reached", || !plain_reply(node, "CLUSTER STATUS").contains("not reached"));
     }
 }
 
@@ -122,7 +126,7 @@ mod long {
         write_keys(&cluster.nodes[0]);
         set_lease_time(&cluster, 2000);
         let left_ms = || {
-            let info = ask(&cluster.nodes[0], "INFO cluster");
+            let info = plain_reply(&cluster.nodes[0], "INFO cluster");
             info.lines().find_map(|line| line.strip_prefix("shoal_lease_left_ms:")?.parse::<u64>().ok())
         };
         let mut asked = Instant::now();
@@ -134,7 +138,7 @@ mod long {
         // The others must wait for that lease, although they grant shorter ones by then.
         let mut admin = harness::raw(cluster.nodes[1].resp_addr());
         admin.write_all(b"CONFIG SET cluster-lease-time 500\r\n").expect("sent");
-        let status = || ask(&cluster.nodes[1], "CLUSTER STATUS");
+        let status = || plain_reply(&cluster.nodes[1], "CLUSTER STATUS");
         harness::eventually("it is marked down", || status().contains("  DOWN  "));
         assert!(asked.elapsed() > Duration::from_millis(1800));
         signal(&cluster.nodes[0], "CONT");

@@ -4,6 +4,7 @@ mod automatic;
 mod keyspace;
 
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::{node, text};
 use crate::requests::distributed::{Talk, texts};
@@ -33,10 +34,6 @@ fn home_of(cluster: &Cluster, prefix: &str) -> usize {
 
 fn keys_served(cluster: &Cluster) -> Vec<u64> {
     cluster.nodes.iter().map(|node| info(&mut node.connect(), "shoal_keys_served")).collect()
-}
-
-fn say(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
 }
 
 /// What a client does each time, given its node, its connection and the number of the turn.
@@ -150,7 +147,7 @@ fn a_hash_tag_wins_and_then_the_longest_prefix() {
 #[test]
 fn wrong_orders_say_what_is_wrong() {
     let alone = node(&[]);
-    assert!(say(&mut alone.connect(), "CLUSTER REGION ADD 0 a:").contains("this node is alone"));
+    assert!(says(&mut alone.connect(), "CLUSTER REGION ADD 0 a:").contains("this node is alone"));
     assert!(regions(&alone).is_empty());
     let cluster = Cluster::start_with(2, &["--sharded", "yes 1 no"]);
     let long = format!("CLUSTER REGION ADD 0 {}", "x".repeat(257));
@@ -165,7 +162,7 @@ fn wrong_orders_say_what_is_wrong() {
         ("CLUSTER REGION DEL 1 \"\"", "change that setting"),
         (&long, "at most 256 bytes"),
     ] {
-        let reply = say(&mut cluster.nodes[1].connect(), line);
+        let reply = says(&mut cluster.nodes[1].connect(), line);
         assert!(reply.contains(words), "{line}: {reply}");
     }
     let unsharded = &regions(&cluster.nodes[0])[""];
@@ -196,7 +193,7 @@ fn each_write_runs_once_and_each_read_is_whole_while_keys_move() {
     let script = |_: &Server, client: &mut Client, turn: i64| {
         let line =
             r#"EVAL "redis.call('incr', KEYS[1]) return redis.call('incr', 'app:other')" 1 app:declared"#;
-        assert_eq!(say(client, line), format!(":{turn}"));
+        assert_eq!(says(client, line), format!(":{turn}"));
     };
     let items = |node: &Server, _: &mut Client, turn: i64| {
         let mut memcached = node.connect_memcached();
@@ -224,7 +221,7 @@ fn each_write_runs_once_and_each_read_is_whole_while_keys_move() {
         assert_eq!(found.len(), KEYS);
     };
     let turns = while_keys_move(&cluster, "app:", &[&increments, &several, &script, &items, &lists, &scans]);
-    assert_eq!(say(&mut cluster.nodes[1].connect(), "GET app:declared"), format!("\"{}\"", turns[2]));
+    assert_eq!(says(&mut cluster.nodes[1].connect(), "GET app:declared"), format!("\"{}\"", turns[2]));
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! JSON documents and Bloom filters as ordinary types: their limits, the log, clusters, proxies and the configuration.
 //! `migration/import/modules.rs` has what concerns other servers' files and streams.
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, member_with, signal};
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{self, eventually, node, text};
 use shoal_testkit::resp::Client;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};

@@ -4,8 +4,9 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value, missing};
 
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, signal};
-use crate::harness::disk::{figure, says};
+use crate::harness::disk::figure;
 use crate::harness::{self, eventually, patiently, text};
 
 /// LMOVEM by pops and pushes. Its arguments are the ends, whether the count is exact, the count, and whether the order stays.

@@ -8,9 +8,9 @@ mod memory;
 mod pauses;
 mod rebuilds;
 
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{SETTLES, key_at, signal};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::{copies, text};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

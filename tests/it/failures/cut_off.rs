@@ -10,9 +10,9 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
+use crate::harness::asking::says;
 use crate::harness::aspnet::{self, Site};
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::{eventually, eventually_within, raw};
 
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -111,7 +111,7 @@ mod long {
             }
             scope.spawn(|| last_words(memcached, &Packet::request(GET, b"", here.as_bytes(), b"").bytes()));
             scope.spawn(|| {
-                assert_eq!(site.ask("GET session").status, 400);
+                assert_eq!(site.request("GET session").status, 400);
                 assert_eq!(site.0.read(&mut [0]).expect("the end"), 0);
             });
             for client in listeners.into_iter().chain(blocked) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
+use crate::harness::asking::reply_to;
 use crate::harness::cluster::{Cluster, key_at, signal, slots};
 use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::{eventually, raw, text};
@@ -32,7 +33,7 @@ impl Roles {
         let (holders, _) = all.iter().rfind(|(_, first)| *first <= slot.into()).expect("every slot is held");
         let mut order = [0, 1, 2];
         order.sort_by_key(|at| {
-            let id = text(&say(&mut cluster.nodes[*at].connect(), "CLUSTER MYID"));
+            let id = text(&reply_to(&mut cluster.nodes[*at].connect(), "CLUSTER MYID"));
             holders.iter().position(|holder| *holder == id).unwrap_or(2)
         });
         Roles { cluster, speeds, order }
@@ -54,10 +55,6 @@ impl Roles {
     }
 }
 
-fn say(client: &mut Client, line: &str) -> Value {
-    client.line(line).expect("a reply")
-}
-
 fn send(client: &mut Client, lines: &[&str]) {
     let requests = lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>()));
     client.send_raw(&requests.collect::<Vec<u8>>()).expect("sent");
@@ -74,19 +71,19 @@ fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     let [primary, _, other] = roles.nodes();
     let (mut client, mut observer, beside) = (other.connect(), primary.connect(), key_at(primary, "beside"));
     let mut memcached = raw(other.memcached_addr());
-    say(&mut client, "SET {a}first withheld");
+    reply_to(&mut client, "SET {a}first withheld");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut client, &["GET {a}first", &format!("DEL {beside} {{a}}key"), "SET {a}key 1"]);
-    eventually("they have run", || say(&mut observer, "EXISTS {a}key") == Value::Int(1));
+    eventually("they have run", || reply_to(&mut observer, "EXISTS {a}key") == Value::Int(1));
     memcached
         .write_all(b"mg {a}item v q\r\ndelete {a}item noreply\r\nset {a}item 0 0 1\r\nx\r\n")
         .expect("sent");
-    eventually("they have run", || say(&mut observer, "EXISTS {a}item") == Value::Int(1));
+    eventually("they have run", || reply_to(&mut observer, "EXISTS {a}item") == Value::Int(1));
     signal(primary, "KILL");
     assert_eq!(replies(&mut client, 3)[1..], [":0", "+OK"]);
     let mut stored = [0; 8];
     memcached.read_exact(&mut stored).expect("a reply");
-    assert_eq!((&stored, say(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
+    assert_eq!((&stored, reply_to(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
 }
 
 /// No record could hold these answers, so their clients got UNKNOWN.
@@ -99,13 +96,13 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     observer.call(&["MSET", "{a}long", &long, "{a}short", "old", &beside, "old"]).expect("a reply");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut deep, &["INCR {a}deep", "GET {a}long", "SET {a}long new"]);
-    eventually("it has arrived", || text(&say(&mut observer, "GET {a}deep")) == "1");
+    eventually("it has arrived", || text(&reply_to(&mut observer, "GET {a}deep")) == "1");
     send(&mut wide, &["INCR {a}wide", &format!("MGET {{a}}short {beside}"), "SET {a}short new"]);
-    eventually("it has arrived", || text(&say(&mut observer, "GET {a}wide")) == "1");
+    eventually("it has arrived", || text(&reply_to(&mut observer, "GET {a}wide")) == "1");
     signal(primary, "KILL");
     assert_eq!(replies(&mut wide, 3), [":1", "[\"old\" \"old\"]", "+OK"]);
     assert!(replies(&mut deep, 3) == [":1", &format!("\"{long}\""), "+OK"], "{}", roles.cluster.logs());
-    assert_eq!(say(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
+    assert_eq!(reply_to(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
 }
 
 /// The recorded share of an MGET was merged twice, which lost a value. And a read was sent again although TAG.DEL, which may
@@ -116,13 +113,13 @@ fn recorded_reads_keep_their_values_and_their_places() {
     let [primary, replica, other] = roles.nodes();
     let (mut scattered, mut tagged, mut observer) = (other.connect(), other.connect(), primary.connect());
     let elsewhere = key_at(replica, "elsewhere");
-    say(&mut observer, &format!("MSET {elsewhere} 0 {{a}}1 withheld {{a}}2 2"));
-    say(&mut observer, "SET {a}tagged 3 TAGS 1 tag");
+    reply_to(&mut observer, &format!("MSET {elsewhere} 0 {{a}}1 withheld {{a}}2 2"));
+    reply_to(&mut observer, "SET {a}tagged 3 TAGS 1 tag");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut scattered, &[&format!("MGET {elsewhere} {{a}}1 {{a}}2"), "SET {a}1 new"]);
-    eventually("both have run", || text(&say(&mut observer, "GET {a}1")) == "new");
+    eventually("both have run", || text(&reply_to(&mut observer, "GET {a}1")) == "new");
     send(&mut tagged, &["GET {a}tagged", "TAG.DEL ANY tag"]);
-    eventually("both have run", || say(&mut observer, "EXISTS {a}tagged") == Value::Int(0));
+    eventually("both have run", || reply_to(&mut observer, "EXISTS {a}tagged") == Value::Int(0));
     signal(primary, "KILL");
     assert_eq!(replies(&mut scattered, 2), ["[\"0\" \"withheld\" \"2\"]", "+OK"]);
     assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
@@ -135,18 +132,18 @@ fn a_flush_runs_once() {
     let [primary, replica, other] = roles.nodes();
     let (mut client, mut observer) = (other.connect(), replica.connect());
     let mut at_primary = primary.connect();
-    say(&mut at_primary, "SET {a}earlier withheld");
+    reply_to(&mut at_primary, "SET {a}earlier withheld");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     // No answer gets past that to this read.
     let mut reader = other.connect();
     send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
-    eventually("it is read", || say(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
+    eventually("it is read", || reply_to(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
     send(&mut client, &["FLUSHALL"]);
-    eventually("it has run", || say(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
-    say(&mut observer, "SET {a}later 1");
+    eventually("it has run", || reply_to(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
+    reply_to(&mut observer, "SET {a}later 1");
     signal(primary, "KILL");
     assert_eq!(replies(&mut client, 1), ["+OK"], "{}", roles.cluster.logs());
-    assert_eq!(say(&mut client, "MGET {a}earlier {a}later").to_string(), r#"[nil "1"]"#);
+    assert_eq!(reply_to(&mut client, "MGET {a}earlier {a}later").to_string(), r#"[nil "1"]"#);
 }
 
 /// A swap is a distributed transaction, whose last steps are held up here. If a node made it twice, it would swap back.
@@ -156,7 +153,7 @@ fn a_swap_runs_once() {
     let [primary, _, other] = roles.nodes();
     let mut client = other.connect();
     let pairs: String = (0..100).map(|at| format!(" key{at} 1")).collect();
-    say(&mut client, &format!("MSET{pairs}"));
+    reply_to(&mut client, &format!("MSET{pairs}"));
     let ends = [PRIMARY, 2].map(|role| (roles.nodes()[role], &roles.speeds[roles.order[role]]));
     Trap { word: "SWAPDB", time: FOR_EVER, lets_pass: true }.lay(ends);
     send(&mut client, &["SWAPDB 0 1"]);
@@ -174,7 +171,7 @@ fn blocked_requests_go_on_waiting_and_miss_nothing() {
     let roles = Roles::of_tag();
     let [primary, replica, other] = roles.nodes();
     let mut producer = replica.connect();
-    say(&mut producer, "XGROUP CREATE {a}stream group $ MKSTREAM");
+    reply_to(&mut producer, "XGROUP CREATE {a}stream group $ MKSTREAM");
     let requests = [
         "XREADGROUP GROUP group new BLOCK 0 STREAMS {a}stream >",
         "XREAD BLOCK 0 STREAMS {a}stream $",
@@ -184,10 +181,10 @@ fn blocked_requests_go_on_waiting_and_miss_nothing() {
     let mut waiting = requests.map(|_| other.connect());
     waiting.iter_mut().zip(requests).for_each(|(client, request)| send(client, &[request]));
     eventually("they wait", || {
-        text(&say(&mut other.connect(), "INFO clients")).contains("blocked_clients:4\r")
+        text(&reply_to(&mut other.connect(), "INFO clients")).contains("blocked_clients:4\r")
     });
     // Each of these is answered after all that went over the link before.
-    (0..3).for_each(|_| drop(say(&mut other.connect(), "XLEN {a}stream")));
+    (0..3).for_each(|_| drop(reply_to(&mut other.connect(), "XLEN {a}stream")));
     roles.trap(REPLICA, "BLOCK", LATE);
     signal(primary, "KILL");
     send(&mut producer, &["XADD {a}stream 1-1 name job", "RPUSH {a}list job", "ZADD {a}set 1 job"]);
@@ -207,7 +204,7 @@ fn pipelines_in_an_unsharded_database_get_no_error() {
     let work = |nth: usize| {
         let (mut client, mut count) = (others[nth % 2].connect(), 0);
         let pair = [format!("GET count{nth}"), format!("INCR count{nth}")];
-        say(&mut client, &format!("SET count{nth} 0"));
+        reply_to(&mut client, &format!("SET count{nth} 0"));
         while !is_over.load(Ordering::Relaxed) {
             send(&mut client, &[&*pair[0], &*pair[1]].repeat(50));
             for got in replies(&mut client, 100).chunks(2) {
@@ -256,7 +253,7 @@ fn commands_on_all_keys_see_an_acknowledged_transaction_whole() {
     send(size, &["DBSIZE"]);
     let (mut cursor, mut scanned) = (None, 0);
     while cursor.as_deref() != Some("0") {
-        let reply = say(scan, &format!("SCAN {} COUNT 1000", cursor.unwrap_or("0".into())));
+        let reply = reply_to(scan, &format!("SCAN {} COUNT 1000", cursor.unwrap_or("0".into())));
         (cursor, scanned) = (Some(text(&reply.items()[0])), scanned + reply.items()[1].items().len());
     }
     let listed = keys.recv().expect("a reply").items().len();
@@ -279,7 +276,7 @@ mod long {
         );
         roles.trap(PRIMARY, "jobxxx", FOR_EVER);
         send(&mut client, &["LPOP {a}jobs", "INCR {a}count"]);
-        eventually("both have run", || text(&say(&mut busy, "GET {a}count")) == "1");
+        eventually("both have run", || text(&reply_to(&mut busy, "GET {a}count")) == "1");
         for _ in 0..20 {
             send(&mut busy, &["SET {a}other 1"; 100]);
             assert_eq!(replies(&mut busy, 100), ["+OK"; 100]);
@@ -297,19 +294,19 @@ mod long {
         for (roles, tag) in [(Roles::of(0, &["--sharded", "no"]), ""), (Roles::of_tag(), "{a}")] {
             let (primary, mut holder) = (roles.nodes()[0], roles.nodes()[2].connect());
             let mut successor = primary.connect();
-            say(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
+            reply_to(&mut successor, &format!("MSET {tag}lock 1 {tag}value the-holders"));
             roles.trap(PRIMARY, "the-holders", FOR_EVER);
             send(
                 &mut holder,
                 &[&format!("GET {tag}value"), &format!("SETNX {tag}lock 2"), &format!("DEL {tag}lock")],
             );
             eventually("the lock is free", || {
-                say(&mut successor, &format!("EXISTS {tag}lock")) == Value::Int(0)
+                reply_to(&mut successor, &format!("EXISTS {tag}lock")) == Value::Int(0)
             });
-            say(&mut successor, &format!("SET {tag}value the-successors"));
+            reply_to(&mut successor, &format!("SET {tag}value the-successors"));
             signal(primary, "KILL");
             assert_eq!(replies(&mut holder, 3), ["\"the-holders\"", ":0", ":1"]);
-            assert_eq!(say(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
+            assert_eq!(reply_to(&mut holder, &format!("EXISTS {tag}lock")), Value::Int(0));
         }
     }
 }

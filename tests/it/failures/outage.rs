@@ -17,7 +17,7 @@ use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with, signal
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Sends one request over a new connection.
-fn ask(addr: SocketAddr, request: &str) -> String {
+fn await_reply(addr: SocketAddr, request: &str) -> String {
     let mut client = Client::connect(addr).expect("it listens");
     client.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
     let answer = client.recv_within(PATIENCE).expect("the connection stays");
@@ -28,7 +28,7 @@ fn ask(addr: SocketAddr, request: &str) -> String {
 fn eventually(addr: SocketAddr, request: &str, is_it: impl Fn(&str) -> bool) -> String {
     let until = Instant::now() + PATIENCE;
     loop {
-        let answer = ask(addr, request);
+        let answer = await_reply(addr, request);
         if is_it(&answer) {
             return answer;
         }
@@ -62,11 +62,11 @@ fn subscribers_at_a_witness_hear_the_messages_of_all_nodes_once() {
         let mut hear = || subscriber.recv_within(Duration::from_millis(100)).expect("it stays open");
         // The witness may not have reached that node yet.
         harness::eventually_within(PATIENCE, "a message arrives", || {
-            ask(addr, &format!("PUBLISH news early{text}"));
+            await_reply(addr, &format!("PUBLISH news early{text}"));
             std::iter::from_fn(&mut hear).any(|message| message.to_string().contains(&format!("early{text}")))
         });
         for word in ["first", "second"] {
-            ask(addr, &format!("PUBLISH news {word}"));
+            await_reply(addr, &format!("PUBLISH news {word}"));
         }
         let heard =
             std::iter::repeat_with(|| harness::text(&subscriber.recv().expect("a message").items()[2]));
@@ -85,7 +85,7 @@ fn requests_for_many_keys_go_on_at_those_who_take_over() {
     let victim = cluster.nodes.remove(1);
     let keys: Vec<String> = (0..30).map(|i| format!("k{i}")).collect();
     let pairs: Vec<String> = keys.iter().map(|key| format!("{key} v")).collect();
-    assert_eq!(ask(cluster.nodes[0].resp_addr(), &format!("MSET {}", pairs.join(" "))), "+OK");
+    assert_eq!(await_reply(cluster.nodes[0].resp_addr(), &format!("MSET {}", pairs.join(" "))), "+OK");
     let begun = AtomicUsize::new(0);
     thread::scope(|scope| {
         for at in 0..24 {
@@ -117,7 +117,7 @@ fn node_without_a_cluster_reports_the_addresses_it_tries() {
         status.contains("WAITING TO BE LET IN") && status.contains(&format!("It asks {nobody}")),
         "{status}"
     );
-    assert!(ask(node.resp_addr(), "CLUSTER INFO").contains("cluster_state:fail"));
+    assert!(await_reply(node.resp_addr(), "CLUSTER INFO").contains("cluster_state:fail"));
     let log = std::fs::read_to_string(node.dir().join("log")).expect("its log");
     assert!(log.contains(&format!("cannot join by {nobody}")), "{log}");
     assert!(log.contains(&format!("nor does {nobody} answer")), "{log}");
@@ -136,7 +136,7 @@ fn node_that_is_told_to_join_itself_says_so() {
 fn copies_that_no_node_can_hold_are_missed_aloud() {
     let cluster = Cluster::start(2);
     let addr = cluster.nodes[0].resp_addr();
-    let reply = ask(addr, "CLUSTER COPIES 3");
+    let reply = await_reply(addr, "CLUSTER COPIES 3");
     assert_eq!(reply, "+OK, but only 2 nodes can hold copies until more join or come back");
     let missing =
         "3 copies are wanted of each partition, but only 2 of the nodes can hold any: 256 are missing";
@@ -170,7 +170,7 @@ fn node_without_its_directory_replaces_its_former_member() {
         .tell(again.args(harness::NO_REBUILD_DELAY).args(["--save", ""]));
     let again = Server::other(again, Some(place), None).expect("it starts again");
     eventually(addr, "CLUSTER STATUS", |status| !status.contains("DOWN") && !status.contains("not reached"));
-    assert!(ask(addr, &format!("CLUSTER FORGET {place}")).starts_with("-ERR that node is up"));
+    assert!(await_reply(addr, &format!("CLUSTER FORGET {place}")).starts_with("-ERR that node is up"));
     cluster.nodes.push(again);
     cluster.settle(3);
 }
@@ -215,14 +215,14 @@ mod long {
             .cycle()
             .take(2 * requests.len())
             .cloned()
-            .map(|request| thread::spawn(move || ask(addr, &request)));
+            .map(|request| thread::spawn(move || await_reply(addr, &request)));
         let asked: Vec<_> = asked.collect();
         let status = eventually(addr, "CLUSTER STATUS", |status| {
             status.contains("NO LEASE") && status.matches("not reached: node ").count() == 2
         });
         assert_eq!(status.matches("  unreached ").count(), 2, "{status}");
-        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
-        assert!(ask(addr, "CLUSTER NODES").contains("master,fail? "));
+        assert!(await_reply(addr, "CLUSTER INFO").contains("cluster_state:fail"));
+        assert!(await_reply(addr, "CLUSTER NODES").contains("master,fail? "));
         eventually(addr, "INFO replication", |info| info.contains("connected_slaves:0"));
         asked.into_iter().for_each(|asked| assert!(!asked.join().expect("answered").is_empty()));
         let refused = eventually(addr, "GET k1", |answer| answer.starts_with('-'));
@@ -244,15 +244,15 @@ mod long {
             status.contains("served by nobody, as all copies are at")
         });
         assert!(!status.contains("NO LEASE") && status.contains(&format!("({lost})")), "{status}");
-        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:fail"));
-        let refused = ask(addr, &format!("CLUSTER FORGET {lost}"));
+        assert!(await_reply(addr, "CLUSTER INFO").contains("cluster_state:fail"));
+        let refused = await_reply(addr, &format!("CLUSTER FORGET {lost}"));
         assert!(refused.contains("only copy of some partitions"), "{refused}");
-        assert_eq!(ask(addr, &format!("CLUSTER FORGET {lost} FORCE")), "+OK");
+        assert_eq!(await_reply(addr, &format!("CLUSTER FORGET {lost} FORCE")), "+OK");
         eventually(addr, "CLUSTER STATUS", |status| {
             status.contains(" 0 with fewer, 0 moving or being copied, 0 that nobody serves")
                 && !status.contains(&lost.to_string())
         });
-        assert!(ask(addr, "CLUSTER INFO").contains("cluster_state:ok"));
+        assert!(await_reply(addr, "CLUSTER INFO").contains("cluster_state:ok"));
         for node in [addr, back.resp_addr()] {
             let mut client = Client::connect(node).expect("it listens");
             for i in 0..100 {

@@ -6,13 +6,10 @@ use shoal_testkit::server::Place;
 use shoal_testkit::throttle::Throttle;
 use shoal_testkit::{Server, TempDir};
 
+use crate::harness;
+use crate::harness::asking::node_text;
 use crate::harness::cluster::{Cluster, SETTLES, Writer, assert_nothing_lost, signal, slots};
 use crate::harness::slow_way::{self, Speed};
-use crate::harness::{self, text};
-
-fn ask(node: &Server, request: &str) -> String {
-    text(&node.connect().line(request).expect("a reply"))
-}
 
 /// Whether `asked` says that the node with this `id` serves anything.
 fn serves_any(asked: &Server, id: &str) -> bool {
@@ -21,13 +18,15 @@ fn serves_any(asked: &Server, id: &str) -> bool {
 
 /// The line of the table of members that `asked` has for `node`.
 fn row(asked: &Server, node: &Server) -> String {
-    let (status, address) = (ask(asked, "CLUSTER STATUS"), format!("  {}  ", node.resp_addr()));
+    let (status, address) = (node_text(asked, "CLUSTER STATUS"), format!("  {}  ", node.resp_addr()));
     status.lines().find(|line| line.contains(&address)).unwrap_or_default().into()
 }
 
 fn is_named(asked: &Server, node: &Server, why: &str) -> bool {
     let warning = format!("({}) is on probation, as {why}", node.resp_addr());
-    ask(asked, "CLUSTER STATUS").lines().any(|line| line.starts_with("WARNING") && line.contains(&warning))
+    node_text(asked, "CLUSTER STATUS")
+        .lines()
+        .any(|line| line.starts_with("WARNING") && line.contains(&warning))
 }
 
 /// Pauses a node until another has seen it marked down, and waits until it is back and has its copies.
@@ -36,7 +35,7 @@ fn freeze(cluster: &Cluster, frozen: &Server, asked: &Server) {
     harness::eventually_within(SETTLES, "it is marked down", || row(asked, frozen).contains("DOWN"));
     signal(frozen, "CONT");
     cluster.await_that("it is back", || {
-        let status = ask(asked, "CLUSTER STATUS");
+        let status = node_text(asked, "CLUSTER STATUS");
         !status.contains("DOWN") && status.contains("left to do: nothing")
     });
 }
@@ -50,7 +49,7 @@ mod long {
         let cluster = Cluster::start_with(3, &["--cluster-lease-time", "1000"]);
         // The founder leads at first.
         let [sick, others @ ..] = &cluster.nodes[..] else { unreachable!() };
-        let id = ask(sick, "CLUSTER MYID");
+        let id = node_text(sick, "CLUSTER MYID");
         let writer = Writer::start("key".into(), others[0].resp_addr(), 100);
         for losses in 1..=4 {
             freeze(&cluster, sick, &others[0]);
@@ -64,11 +63,12 @@ mod long {
         }
         assert!(is_named(&others[0], sick, "it has lost its lease"), "{}", cluster.status());
         assert!(row(&others[0], sick).contains("probation"));
-        assert!(ask(&others[0], "INFO cluster").contains("shoal_cluster_nodes_on_probation:1\r"));
+        assert!(node_text(&others[0], "INFO cluster").contains("shoal_cluster_nodes_on_probation:1\r"));
         let written = writer.stop();
 
-        let leads =
-            |node: &Server| ask(node, "CLUSTER STATUS").contains(&format!("led by {};", node.resp_addr()));
+        let leads = |node: &Server| {
+            node_text(node, "CLUSTER STATUS").contains(&format!("led by {};", node.resp_addr()))
+        };
         let leader = usize::from(leads(&others[1]));
         freeze(&cluster, &others[leader], &others[1 - leader]);
         assert!(!serves_any(&others[1 - leader], &id), "{}{}", cluster.status(), cluster.logs());
@@ -83,7 +83,7 @@ mod long {
     fn a_throttled_node_is_relieved_although_it_leads() {
         let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
         let (sick, healthy) = (&cluster.nodes[0], &cluster.nodes[1]);
-        let id = ask(sick, "CLUSTER MYID");
+        let id = node_text(sick, "CLUSTER MYID");
         let writer = Writer::start("key".into(), healthy.resp_addr(), 100);
         let throttle = Throttle::with_period(vec![sick.pid()], 0.2, 500);
         cluster.await_that("it is relieved", || {
@@ -134,7 +134,7 @@ mod long {
         cluster.nodes.push(start());
         for name in ["TERM", "TERM", "TERM", "TERM", "KILL", "KILL", "KILL"] {
             cluster.await_that("it serves", || {
-                ask(&cluster.nodes[2], "CLUSTER STATUS").contains("whose lease lasts")
+                node_text(&cluster.nodes[2], "CLUSTER STATUS").contains("whose lease lasts")
             });
             cluster.settle(3);
             assert!(!cluster.logs().contains("probation"), "{}", cluster.logs());

@@ -1,7 +1,8 @@
 //! CLUSTER RECOVER FORCE. A cluster that had lost most of its voters served nothing for ever, and the only way out dropped
 //! all keys, users and settings.
 
-use crate::harness::disk::{Host, says};
+use crate::harness::asking::says;
+use crate::harness::disk::Host;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use std::time::{Duration, Instant};

@@ -1,19 +1,47 @@
-//! Sends one request, written as a line, and returns its reply.
+//! Sends one request, written as a line, and returns its reply. Only [`ask`] fails if that is an error.
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-use crate::harness::disk::says;
+use super::text;
 
 /// The reply to a request, which must be no error.
 #[track_caller]
 pub fn ask(client: &mut Client, line: &str) -> Value {
-    let reply = client.line(line).unwrap_or_else(|error| panic!("{line:.200}: {error}"));
+    let reply = reply_to(client, line);
     assert!(!reply.is_error(), "{line}: {reply}");
     reply
 }
 
-/// The notation of the reply that a new connection gets. It may be an error.
+/// The reply to a request, whatever it is.
+#[track_caller]
+pub fn reply_to(client: &mut Client, line: &str) -> Value {
+    match client.line(line) {
+        Ok(reply) => reply,
+        Err(error) => panic!("{line:.200}: {error}"),
+    }
+}
+
+/// The reply as transcripts show it.
+#[track_caller]
+pub fn says(client: &mut Client, line: &str) -> String {
+    reply_to(client, line).to_string()
+}
+
+/// The text of the reply; empty if it has none.
+#[track_caller]
+pub fn reply_text(client: &mut Client, line: &str) -> String {
+    text(&reply_to(client, line))
+}
+
+/// [`says`] on a new connection.
+#[track_caller]
 pub fn ask_node(node: &Server, line: &str) -> String {
     says(&mut node.connect(), line)
+}
+
+/// [`reply_text`] on a new connection.
+#[track_caller]
+pub fn node_text(node: &Server, line: &str) -> String {
+    reply_text(&mut node.connect(), line)
 }

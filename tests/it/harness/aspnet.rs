@@ -43,7 +43,7 @@ impl Site {
     }
 
     /// Sends a `line` that has a verb, a session and headers without spaces.
-    pub fn try_ask(&mut self, line: &str, body: &[u8]) -> io::Result<Answer> {
+    pub fn try_request(&mut self, line: &str, body: &[u8]) -> io::Result<Answer> {
         let words: Vec<&str> = line.split(' ').collect();
         let mut head = format!("{} {APPLICATION}{} HTTP/1.1\r\nHost: localhost\r\n", words[0], words[1]);
         head.extend(words[2..].iter().map(|header| format!("{header}\r\n")));
@@ -53,14 +53,16 @@ impl Site {
     }
 
     #[track_caller]
-    pub fn ask(&mut self, line: &str) -> Answer {
-        self.try_ask(line, b"").expect(line)
+    pub fn request(&mut self, line: &str) -> Answer {
+        self.try_request(line, b"").expect(line)
     }
 
     /// Stores a session for 20 minutes, and returns the status.
     #[track_caller]
     pub fn put(&mut self, id: &str, cookie: i64, body: &[u8]) -> u16 {
-        self.try_ask(&format!("PUT {id} Timeout:20 ExtraFlags:0 LockCookie:{cookie}"), body).expect(id).status
+        self.try_request(&format!("PUT {id} Timeout:20 ExtraFlags:0 LockCookie:{cookie}"), body)
+            .expect(id)
+            .status
     }
 
     pub fn answer(&mut self) -> io::Result<Answer> {
@@ -77,7 +79,7 @@ impl Site {
 
     /// Adds one to the number in a session as a page would, and returns the sum; `None` if another page has it.
     pub fn count(&mut self, id: &str) -> Option<u64> {
-        let found = self.ask(&format!("GET {id} Exclusive:acquire"));
+        let found = self.request(&format!("GET {id} Exclusive:acquire"));
         (found.status != 423).then(|| {
             assert_eq!(found.status, 200);
             let sum = String::from_utf8_lossy(&found.body).parse::<u64>().expect("a number") + 1;

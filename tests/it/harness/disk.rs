@@ -1,6 +1,7 @@
 //! Nodes that outlive their processes, on disks that can be full, hang, and lose what was not synced.
 
 use super::BINARY;
+use super::asking::says;
 use super::machine::Machine;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
@@ -263,11 +264,6 @@ fn copy_log(from: &Path, to: &Path) {
     for entry in entries.filter(|entry| entry.path().extension().is_some_and(|it| it != "lock")) {
         fs::copy(entry.path(), to.join(entry.file_name())).expect("copied");
     }
-}
-
-/// The reply to `line`, as transcripts show it.
-pub fn says(client: &mut Client, line: &str) -> String {
-    client.line(line).unwrap_or_else(|error| panic!("{line:.200}: {error}")).to_string()
 }
 
 /// A field of INFO.

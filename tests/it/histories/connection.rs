@@ -265,7 +265,7 @@ impl<'t> Connection<'t> {
         self.receive()
     }
 
-    pub fn ask(&mut self, line: &str) -> Option<Value> {
+    pub fn round_trip(&mut self, line: &str) -> Option<Value> {
         self.send(&[line])?;
         self.receive()
     }

@@ -135,7 +135,7 @@ fn work(stage: &Stage<Mixed>, connection: &mut Connection, rng: &mut Rng) -> Opt
         stage.history().lists.push(operation);
     };
     let mut append = |line: String| {
-        let len = connection.ask(&line).map(|reply| count(&reply) as usize);
+        let len = connection.round_trip(&line).map(|reply| count(&reply) as usize);
         note(Step::Append { list: key, element, len }, len.map_or(Outcome::Unknown, |_| Outcome::Done));
         len.map(drop)
     };
@@ -148,28 +148,30 @@ fn work(stage: &Stage<Mixed>, connection: &mut Connection, rng: &mut Rng) -> Opt
             stage.history().counters[counter].acknowledged += 1;
         }
         35..55 => {
-            let seen = elements(&connection.ask(&format!("LRANGE list{key} 0 -1"))?).expect("a list");
+            let seen = elements(&connection.round_trip(&format!("LRANGE list{key} 0 -1"))?).expect("a list");
             note(Step::Read { list: key, seen: Some(seen) }, Outcome::Done);
             stage.history().reads += 1;
         }
         55..70 => {
             stage.history().counters[key].sent += 1;
-            let reply = count(&connection.ask(&format!("INCR count{key}"))?);
+            let reply = count(&connection.round_trip(&format!("INCR count{key}"))?);
             let counter = &mut stage.history().counters[key];
             counter.acknowledged += 1;
             assert!(counter.replies.insert(reply), "INCR count{key} has returned {reply} twice");
         }
         70..85 => {
-            connection
-                .ask(&format!("{} queue{key} {element}", if rng.bool() { "RPUSH" } else { "LPUSH" }))?;
+            connection.round_trip(&format!(
+                "{} queue{key} {element}",
+                if rng.bool() { "RPUSH" } else { "LPUSH" }
+            ))?;
             stage.history().queues.acknowledged.push(element);
         }
         85..95 => {
-            connection.ask(&format!("SADD set{key} {element}"))?;
+            connection.round_trip(&format!("SADD set{key} {element}"))?;
             stage.history().sets.acknowledged.push(element);
         }
         _ => {
-            let reply = connection.ask(&format!("SPOP set{key}"));
+            let reply = connection.round_trip(&format!("SPOP set{key}"));
             stage.history().sets.note_pop(reply)?;
         }
     }
@@ -181,7 +183,7 @@ fn consume(stage: &Stage<Mixed>, connection: &mut Connection, rng: &mut Rng) -> 
     let first = rng.usize(..KEYS);
     let queues = Vec::from_iter((0..=rng.usize(..KEYS)).map(|at| format!("queue{}", (first + at) % KEYS)));
     let pop = if rng.bool() { "BLPOP" } else { "BRPOP" };
-    let reply = connection.ask(&format!("{pop} {} 0.4", queues.join(" ")));
+    let reply = connection.round_trip(&format!("{pop} {} 0.4", queues.join(" ")));
     stage.history().queues.note_pop(reply)
 }
 

@@ -205,10 +205,14 @@ impl<'a> Nodes<'a> {
             Fault::Move => {
                 let first = rng.u32(..128) * 64;
                 // The move may be rejected while other moves are in progress; then nothing is moved.
-                self.ask(other, &format!("CLUSTER MOVE {first}-{} {}", first + 64 * 100 - 1, id()));
+                self.reply_or_error(
+                    other,
+                    &format!("CLUSTER MOVE {first}-{} {}", first + 64 * 100 - 1, id()),
+                );
             }
             Fault::Drain => {
-                let order = |line: &str| self.cluster.await_that(line, || self.ask(other, line) == "+OK");
+                let order =
+                    |line: &str| self.cluster.await_that(line, || self.reply_or_error(other, line) == "+OK");
                 order(&format!("CLUSTER DRAIN {}", id()));
                 sleep_ms(rng.u64(500..2000));
                 order(&format!("CLUSTER DRAIN {} CANCEL", id()));
@@ -335,7 +339,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// The reply, or why there is none.
-    fn ask(&self, node: usize, line: &str) -> String {
+    fn reply_or_error(&self, node: usize, line: &str) -> String {
         let reply = Client::connect(self.addr(node)).and_then(|mut client| client.line(line));
         reply.map_or_else(|error| error.to_string(), |reply| reply.to_string())
     }
@@ -346,7 +350,8 @@ impl<'a> Nodes<'a> {
             self.setup.directives.iter().skip_while(|word| **word != "--copies").nth(1).unwrap_or(&"2");
         let whole = format!("({copies} possible now); 0 with fewer, 0 moving");
         self.cluster.await_that(&format!("all copies are there after {after}"), || {
-            let mut all = (0..self.cluster.nodes.len()).map(|node| self.ask(node, "CLUSTER STATUS"));
+            let mut all =
+                (0..self.cluster.nodes.len()).map(|node| self.reply_or_error(node, "CLUSTER STATUS"));
             all.all(|status| status.contains(&whole) && status.contains(" 0 that nobody serves"))
         });
     }

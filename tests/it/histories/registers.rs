@@ -46,7 +46,7 @@ impl Workload for Registers {
                     let key = node * KEYS + rng.usize(..KEYS);
                     let number = stage.number() as i64;
                     stage.history().asked.insert(key, number);
-                    connection.ask(&format!("SET register:{key} {number}"))?;
+                    connection.round_trip(&format!("SET register:{key} {number}"))?;
                     stage.history().learn(key, number);
                     stage.history().writes[node] += 1;
                 }
@@ -55,7 +55,7 @@ impl Workload for Registers {
             run.spawn(Role::Worker, move |stage, rng| {
                 let mut connection = stage.connect(node)?;
                 while stage.runs(Role::Worker) {
-                    read(stage, node, rng.usize(..NODES * KEYS), |line| connection.ask(line))?;
+                    read(stage, node, rng.usize(..NODES * KEYS), |line| connection.round_trip(line))?;
                 }
                 Some(())
             });

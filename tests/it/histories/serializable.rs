@@ -315,7 +315,7 @@ struct Session<'s> {
 impl Session<'_> {
     fn run(mut self) -> Option<()> {
         if self.mix == Mix::Stale {
-            self.connection.ask("READONLY")?;
+            self.connection.round_trip("READONLY")?;
         }
         while self.stage.runs(Role::Worker) && self.rng.u8(..100) > 0 {
             let requests = match self.rng.u8(..10) {

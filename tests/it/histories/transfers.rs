@@ -79,7 +79,7 @@ fn book(stage: &Stage<Transfers>, client: usize, rng: &mut Rng) -> Option<()> {
     let ways = stage.workload.0;
     while stage.runs(Role::Worker) {
         match ways.get(rng.usize(..=ways.len())).map(|way| transfer(&mut connection, way, client, rng)) {
-            None => audit(stage, |line| connection.ask(line))?,
+            None => audit(stage, |line| connection.round_trip(line))?,
             Some(Some(reply)) => stage.history()[client].done += usize::from(reply != Value::NullArray),
             Some(None) => {
                 stage.history()[client].unknown += 1;
@@ -94,21 +94,21 @@ fn transfer(connection: &mut Connection, way: &Way, client: usize, rng: &mut Rng
     let first = rng.usize(..ACCOUNTS);
     let [from, to] = [first, first + rng.usize(1..ACCOUNTS)].map(|at| format!("account:{}", at % ACCOUNTS));
     match way {
-        Way::Script => connection.ask(&format!("EVAL \"{DECLARED}\" 3 {from} {to} bookings:{client}")),
+        Way::Script => connection.round_trip(&format!("EVAL \"{DECLARED}\" 3 {from} {to} bookings:{client}")),
         // Each text is new, so the script begins on one partition, and has changed it when it needs the others.
-        Way::Undeclared(script) => connection.ask(&format!(
+        Way::Undeclared(script) => connection.round_trip(&format!(
             "EVAL \"local to, bookings = '{to}', 'bookings:{client}' {script} return 1 -- {}\" 1 {from}",
             rng.u64(..)
         )),
         Way::Watch => {
-            connection.ask(&format!("WATCH {from} {to}"))?;
-            let less = count(&connection.ask(&format!("GET {from}"))?) - 5;
-            let more = count(&connection.ask(&format!("GET {to}"))?) + 5;
-            connection.ask("MULTI")?;
-            connection.ask(&format!("SET {from} {less}"))?;
-            connection.ask(&format!("SET {to} {more}"))?;
-            connection.ask(&format!("INCR bookings:{client}"))?;
-            connection.ask("EXEC")
+            connection.round_trip(&format!("WATCH {from} {to}"))?;
+            let less = count(&connection.round_trip(&format!("GET {from}"))?) - 5;
+            let more = count(&connection.round_trip(&format!("GET {to}"))?) + 5;
+            connection.round_trip("MULTI")?;
+            connection.round_trip(&format!("SET {from} {less}"))?;
+            connection.round_trip(&format!("SET {to} {more}"))?;
+            connection.round_trip(&format!("INCR bookings:{client}"))?;
+            connection.round_trip("EXEC")
         }
     }
 }

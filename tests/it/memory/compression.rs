@@ -1,9 +1,10 @@
 //! `compression yes`: less memory, and no difference that a client can see.
 
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{Cluster, member_with, signal};
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{copies, eventually, eventually_within, node, patiently, text};
 use crate::scripting::scripts::pipeline;
 use shoal::config::Config;
@@ -128,7 +129,7 @@ fn memcached_the_state_server_and_programs_find_it_plain_too() {
         assert_eq!(memcached.line("get item").unwrap(), format!("VALUE item 7 2000\r\n{value}\r\nEND\r\n"));
         assert_eq!(memcached.line("mg item s").unwrap(), "HD s2000\r\n");
         assert_eq!(memcached.line("mg item c").unwrap(), version);
-        assert_eq!(site.ask("GET visitor").body, value.as_bytes());
+        assert_eq!(site.request("GET visitor").body, value.as_bytes());
     }
 
     let mut config = Config::default();

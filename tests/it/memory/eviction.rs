@@ -1,6 +1,7 @@
 //! Eviction: how often the adaptive policies miss, what they tell of a key, LRM, and when a write is refused.
 
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
@@ -14,10 +15,6 @@ const REQUESTS: u64 = 24_000;
 /// Reads that are sent together.
 const BATCH: usize = 40;
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
-
-fn say(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
-}
 
 fn number(client: &mut Client, line: &str) -> i64 {
     let reply = client.line(line).expect("a reply");
@@ -126,10 +123,10 @@ fn large_values_make_way_for_small_ones_that_are_as_popular() {
 fn a_bulk_load_evicts_old_keys_and_keeps_those_in_use_even_if_large() {
     let node = node(&["--cache", CACHE]);
     let mut client = node.connect();
-    assert_eq!(say(&mut client, &format!("SET large {}", "x".repeat(5000))), "+OK");
+    assert_eq!(says(&mut client, &format!("SET large {}", "x".repeat(5000))), "+OK");
     for round in 0..150 {
         fill(&mut client, &format!("k{round}-"), 20, "");
-        assert_eq!(say(&mut client, "GETRANGE large 0 0"), "\"x\"", "round {round}");
+        assert_eq!(says(&mut client, "GETRANGE large 0 0"), "\"x\"", "round {round}");
     }
     let mut left = |round| client.line(&format!("KEYS k{round}-*")).expect("a reply").items().len();
     assert!((0..20).map(&mut left).sum::<usize>() < 20 && (140..150).map(&mut left).sum::<usize>() > 190);
@@ -157,7 +154,7 @@ fn idle_time_and_frequency_survive_turnover_restore_move_and_snapshots() {
         "lru db=1 policy=allkeys-lru",
     ]);
     let mut client = node.connect();
-    assert_eq!(say(&mut client, "SET new v"), "+OK");
+    assert_eq!(says(&mut client, "SET new v"), "+OK");
     let dump = client.line("DUMP new").expect("a reply");
     for (key, option, value) in [("old", "IDLETIME", "5000"), ("used", "FREQ", "9"), ("hot", "FREQ", "200")] {
         let payload = dump.text().expect("a payload");
@@ -170,7 +167,7 @@ fn idle_time_and_frequency_survive_turnover_restore_move_and_snapshots() {
         assert!((0..=began.elapsed().as_secs() as i64 + 2).contains(&idle), "{key}: {idle}");
     };
     for step in ["PING", "DEBUG RELOAD"] {
-        assert!(say(&mut client, step).starts_with('+'));
+        assert!(says(&mut client, step).starts_with('+'));
         check_idle(&mut client, "new", 0);
         check_idle(&mut client, "old", 5000);
         assert_eq!(
@@ -193,7 +190,7 @@ fn policies_can_be_switched_while_memory_is_full() {
     let node = node(&["--cache", "c db=0 maxmemory=300kb"]);
     let mut client = node.connect();
     for policy in ["lfu", "adaptive", "lru", "adaptive", "lrm", "random", "adaptive"] {
-        assert_eq!(say(&mut client, &format!("CONFIG SET maxmemory-policy allkeys-{policy}")), "+OK");
+        assert_eq!(says(&mut client, &format!("CONFIG SET maxmemory-policy allkeys-{policy}")), "+OK");
         fill(&mut client, policy, 400, "");
         assert!((200..330).contains(&number(&mut client, "DBSIZE")), "{policy}");
     }
@@ -203,7 +200,7 @@ fn policies_can_be_switched_while_memory_is_full() {
 fn under_lrm_only_writes_count_as_use() {
     let node = node(&["--maxmemory-policy", "allkeys-lrm"]);
     let mut client = node.connect();
-    assert_eq!(say(&mut client, "SET k 1"), "+OK");
+    assert_eq!(says(&mut client, "SET k 1"), "+OK");
     let dump = client.line("DUMP k").expect("a reply");
     for (line, is_use) in
         [("GET k", false), ("TOUCH k", false), ("INCR k", true), ("SET k 2", true), ("EXPIRE k 9999", true)]
@@ -211,7 +208,7 @@ fn under_lrm_only_writes_count_as_use() {
         let args =
             [&b"RESTORE"[..], b"k", b"0", dump.text().expect("a payload"), b"REPLACE", b"IDLETIME", b"5000"];
         assert_eq!(client.call(&args).expect("a reply").to_string(), "+OK");
-        assert!(!say(&mut client, line).starts_with('-'));
+        assert!(!says(&mut client, line).starts_with('-'));
         assert_eq!(number(&mut client, "OBJECT IDLETIME k") < 5000, is_use, "{line}");
     }
 }
@@ -221,9 +218,9 @@ fn all_nodes_of_a_cluster_take_the_policy_and_keep_keys_that_only_their_primarie
     let cluster =
         Cluster::start_with(3, &["--cluster-lease-time", "5000", "--cache", "c db=0 maxmemory=1mb"]);
     let mut client = cluster.nodes[1].connect();
-    assert_eq!(say(&mut client, "CONFIG SET maxmemory-policy allkeys-adaptive"), "+OK");
+    assert_eq!(says(&mut client, "CONFIG SET maxmemory-policy allkeys-adaptive"), "+OK");
     for node in &cluster.nodes {
-        let policy = || say(&mut node.connect(), "CONFIG GET maxmemory-policy");
+        let policy = || says(&mut node.connect(), "CONFIG GET maxmemory-policy");
         cluster.await_that("the policy is shared", || policy().contains("allkeys-adaptive"));
     }
     let (value, mut lost) = ("x".repeat(1000), 0);
@@ -282,13 +279,13 @@ fn locked_keys_do_not_hide_those_that_can_be_evicted() {
         let memory =
             info.items().chunks(2).find(|pair| text(&pair[0]) == "memory").expect("a field")[1].int();
         assert_eq!(
-            say(&mut client, &format!("CACHE SET c maxmemory={}", memory.expect("a number") + 3000)),
+            says(&mut client, &format!("CACHE SET c maxmemory={}", memory.expect("a number") + 3000)),
             "+OK"
         );
         fill(&mut client, "{a}new", 50, "EX 1000");
-        assert_eq!(say(&mut client, "CACHE SET c maxmemory=1kb"), "+OK");
+        assert_eq!(says(&mut client, "CACHE SET c maxmemory=1kb"), "+OK");
         eventually("only locked keys are left", || number(&mut client, "DBSIZE") == 400 + lasting);
-        eventually("writes are refused", || say(&mut client, "SET more v EX 1000").starts_with(OOM));
+        eventually("writes are refused", || says(&mut client, "SET more v EX 1000").starts_with(OOM));
     }
 }
 
@@ -300,7 +297,7 @@ fn the_error_of_a_full_cache_names_it() {
     assert_eq!(pipeline(&mut client, ["SET k v", "SELECT 1"]), ["+OK", "+OK"]);
     fill(&mut client, "first", 1, "");
     for line in ["SET a 1", "EVAL \"return redis.call('set', 'a', 1)\" 0", "EVAL \"#!lua\\nreturn 1\" 0"] {
-        let reply = say(&mut client, line);
+        let reply = says(&mut client, line);
         assert!(reply.starts_with(&named), "{line}: {reply}");
     }
     let lines = ["SELECT 0", "MOVE k 1", "CACHE DROP jobs", "CONFIG SET maxmemory 1", "SET a 1"];

@@ -16,8 +16,8 @@ use std::io;
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value, missing, notation};
 
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, eventually, text};
 
 /// Starts `count` servers; `None` if their `program` is missing.

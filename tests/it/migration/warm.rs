@@ -15,8 +15,8 @@ mod relay;
 mod restarts;
 mod switches;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 use relay::{Mode, Relay};
 use shoal_testkit::Server;
@@ -63,7 +63,7 @@ fn node(kind: &str, servers: &[SocketAddr]) -> Server {
 }
 
 /// The reply to a memcached request, with `|` for the line ends.
-fn ask(server: &Server, request: &str) -> String {
+fn ask_memcached(server: &Server, request: &str) -> String {
     let reply = server.connect_memcached().line(&request.replace('|', "\r\n")).expect("a reply");
     reply.trim_end().replace("\r\n", "|")
 }
@@ -85,7 +85,7 @@ fn figure(node: &Server, name: &str) -> f64 {
 
 /// The lifetime of an item at a memcached; -1 if it has none.
 fn seconds_left(old: &Server, key: &str) -> i64 {
-    let reply = ask(old, &format!("mg {key} t"));
+    let reply = ask_memcached(old, &format!("mg {key} t"));
     reply.strip_prefix("HD t").and_then(|left| left.parse().ok()).unwrap_or_else(|| panic!("{key}: {reply}"))
 }
 
@@ -142,9 +142,9 @@ fn items_arrive_and_leave(node: &Server, old: &Server) {
     let keys =
         ["a", "b", "c", "add", "incr", "append", "touch", "delete", "set", "meta", "binary", "gat", "flush"];
     for key in keys {
-        assert_eq!(ask(old, &format!("set {key} 7 1000 2|41")), "STORED");
+        assert_eq!(ask_memcached(old, &format!("set {key} 7 1000 2|41")), "STORED");
     }
-    assert_eq!(ask(old, "ms YSBi 1 b|x"), "HD");
+    assert_eq!(ask_memcached(old, "ms YSBi 1 b|x"), "HD");
     for (request, reply) in [
         ("get a nothing b c", "VALUE a 7 2|41|VALUE b 7 2|41|VALUE c 7 2|41|END"),
         ("add add 0 0 1|x", "NOT_STORED"),
@@ -157,7 +157,7 @@ fn items_arrive_and_leave(node: &Server, old: &Server) {
         ("mg meta v f", "VA 2 f7|41"),
         ("mg YSBi b v t|md YSBi b|mg YSBi b v", "VA 1 t-1|x|HD|EN"),
     ] {
-        assert_eq!(ask(node, request), reply, "{request}");
+        assert_eq!(ask_memcached(node, request), reply, "{request}");
     }
     let mut binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it listens");
     let replies = binary.exchange(&Packet::request(0, b"", b"binary", b"").bytes()).expect("a reply");
@@ -165,14 +165,14 @@ fn items_arrive_and_leave(node: &Server, old: &Server) {
     let left = node.connect().line("TTL a").expect("a reply").int();
     assert!(matches!(left, Some(900..=1000)), "{left:?}");
     // Only what has changed is gone.
-    assert_eq!(ask(old, "get incr append touch delete set|mg YSBi b"), "END|EN");
-    assert_eq!(ask(old, "mg a|mg add"), "HD|HD");
+    assert_eq!(ask_memcached(old, "get incr append touch delete set|mg YSBi b"), "END|EN");
+    assert_eq!(ask_memcached(old, "mg a|mg add"), "HD|HD");
     assert!(matches!(seconds_left(old, "gat"), 4900..=5000));
     // A miss is not remembered.
-    assert_eq!(ask(old, "set nothing 0 0 1|x"), "STORED");
-    assert_eq!(ask(node, "get nothing"), "VALUE nothing 0 1|x|END");
-    assert_eq!(ask(node, "flush_all|get a flush"), "OK|END");
-    assert_eq!(ask(old, "get a flush"), "END");
+    assert_eq!(ask_memcached(old, "set nothing 0 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(node, "get nothing"), "VALUE nothing 0 1|x|END");
+    assert_eq!(ask_memcached(node, "flush_all|get a flush"), "OK|END");
+    assert_eq!(ask_memcached(old, "get a flush"), "END");
 }
 
 fn values_arrive_and_leave(node: &Server, old: &Server) {
@@ -241,7 +241,7 @@ fn values_arrive_and_leave(node: &Server, old: &Server) {
 }
 
 fn a_miss_is_fetched_once(nodes: &[Server], old: &Server, relay: &Relay) {
-    assert_eq!(ask(old, "set hot 0 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(old, "set hot 0 0 1|x"), "STORED");
     let mut clients: Vec<Client> = nodes.iter().cycle().take(12).map(Server::connect).collect();
     relay.set(Mode::Holds);
     clients.iter_mut().for_each(|client| client.send(&["GET", "hot"]).expect("it is connected"));
@@ -257,7 +257,7 @@ fn a_pipeline_is_fetched_together(node: &Server, old: &Server, relay: &Relay) {
     let mut client = node.connect();
     let is_together = (0..30).any(|_| {
         let name = format!("{{p}}{}:", fastrand::u64(..));
-        assert_eq!(ask(old, &format!("set {name}9 0 0 1|y")), "STORED");
+        assert_eq!(ask_memcached(old, &format!("set {name}9 0 0 1|y")), "STORED");
         relay.set(Mode::Holds);
         let requests = (0..10).flat_map(|n| encode(&["GET", &format!("{name}{n}")]));
         client.send_raw(&requests.collect::<Vec<u8>>()).expect("it is connected");
@@ -298,7 +298,7 @@ fn three_nodes_take_keys_over() {
     everything_works(&cluster.nodes);
     // A replica's miss is not the last word, and dropping a cache leaves the old server as it is.
     let (old, key) = (memcached(), key_at(&cluster.nodes[1], "k"));
-    assert_eq!(ask(&old, &format!("set {key} 0 0 1|x")), "STORED");
+    assert_eq!(ask_memcached(&old, &format!("set {key} 0 0 1|x")), "STORED");
     for node in [&cluster.nodes[0], &cluster.nodes[2]] {
         let create = format!("CACHE SET c db=5 upstream=memcached,{}", old.memcached_addr());
         let mut client = node.connect();
@@ -319,7 +319,7 @@ fn three_nodes_take_keys_over() {
 fn info_tells_the_share_of_reads_from_upstream() {
     let old = memcached();
     let node = node("memcached", &[old.memcached_addr()]);
-    assert_eq!(ask(&old, "set k 0 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(&old, "set k 0 0 1|x"), "STORED");
     check(&mut node.connect(), &[("MGET k k k nothing", r#"["x" "x" "x" nil]"#), ("SET k y", "+OK")]);
     let figures = ["reads", "hits", "misses", "removals", "read_share"].map(|name| figure(&node, name));
     assert_eq!(figures, [4.0, 1.0, 1.0, 1.0, 0.25]);
@@ -333,15 +333,15 @@ fn a_server_without_meta_commands_is_read_with_get() {
     let relay = Relay::to(old.memcached_addr());
     relay.set(Mode::WithoutMeta);
     let node = node("memcached", &[relay.addr]);
-    assert_eq!(ask(&old, "set k 7 0 1|x"), "STORED");
-    assert_eq!(ask(&node, "get k nothing"), "VALUE k 7 1|x|END");
+    assert_eq!(ask_memcached(&old, "set k 7 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(&node, "get k nothing"), "VALUE k 7 1|x|END");
     assert!(matches!(node.connect().line("TTL k").expect("a reply").int(), Some(3500..=3600)));
 }
 
 #[tokio::test]
 async fn a_named_cache_of_an_embedded_node_has_its_own_servers() {
     let old = memcached();
-    assert_eq!(ask(&old, "set a 0 0 2|41|set b 0 0 1|1"), "STORED|STORED");
+    assert_eq!(ask_memcached(&old, "set a 0 0 2|41|set b 0 0 1|1"), "STORED|STORED");
     let cache = format!("shop db=1 ttl=100s upstream=memcached,{}", old.memcached_addr());
     let mut config = shoal::config::Config::default();
     let directives = [
@@ -357,7 +357,7 @@ async fn a_named_cache_of_an_embedded_node_has_its_own_servers() {
     assert_eq!(shop.get::<u8>("a").await.expect("a reply"), Some(41));
     assert!(shop.remove("b").await.expect("a reply"));
     assert_eq!(shop.get::<u8>("b").await.expect("a reply"), None);
-    assert_eq!(ask(&old, "get b"), "END");
+    assert_eq!(ask_memcached(&old, "get b"), "END");
     let mut client = Client::over(node.connect().expect("the node runs"));
     check(&mut client, &[("GET a", "nil"), ("SELECT 1", "+OK")]);
     assert!(matches!(client.line("TTL a").expect("a reply").int(), Some(1..=100)));

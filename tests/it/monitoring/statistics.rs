@@ -6,15 +6,12 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
+use crate::harness::asking::reply_text;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{self, eventually, text};
 
 const SCRIPT: &str =
     "redis.call('INCR',KEYS[1]) redis.pcall('LPOP',KEYS[1]) return redis.call('GET',KEYS[1])";
-
-fn say(client: &mut Client, line: &str) -> String {
-    text(&client.line(line).expect("a reply"))
-}
 
 /// The figures of INFO that depend only on what clients have asked.
 fn figures(info: &str) -> BTreeMap<String, String> {
@@ -76,7 +73,7 @@ fn counted(node: &Server, all: &[Server], tags: &[String; 3]) -> BTreeMap<String
     };
     // The scripts are known from here on.
     send();
-    all.iter().for_each(|node| drop(say(&mut node.connect(), "CONFIG RESETSTAT")));
+    all.iter().for_each(|node| drop(reply_text(&mut node.connect(), "CONFIG RESETSTAT")));
     figures(&text(&send()))
 }
 
@@ -94,7 +91,7 @@ fn commands_count_at_their_clients_node_as_on_a_single_one() {
     let mut got = counted(&cluster.nodes[0], &cluster.nodes, &tags);
     assert_eq!(got, expected);
     for other in &cluster.nodes[1..] {
-        got = figures(&say(&mut other.connect(), "INFO all"));
+        got = figures(&reply_text(&mut other.connect(), "INFO all"));
         got.retain(|_, value| value != "0");
         assert_eq!(got, BTreeMap::new());
     }
@@ -105,8 +102,8 @@ fn logs_and_monitors_name_the_client() {
     let cluster = Cluster::start(3);
     let [far, other, near] = tags(&cluster);
     let mut client = cluster.nodes[0].connect();
-    say(&mut client, "CLIENT SETNAME shop");
-    let info = say(&mut client, "CLIENT INFO");
+    reply_text(&mut client, "CLIENT SETNAME shop");
+    let info = reply_text(&mut client, "CLIENT INFO");
     let addr = info.split(' ').find_map(|field| field.strip_prefix("addr=")).expect("an address");
     let logged = |node: &Server| -> Vec<String> {
         let entries = node.connect().line("SLOWLOG GET -1").expect("a reply");
@@ -118,11 +115,11 @@ fn logs_and_monitors_name_the_client() {
     };
 
     // The time for which a request runs counts, not that for which it waits.
-    say(&mut client, "CONFIG SET slowlog-log-slower-than 0");
+    reply_text(&mut client, "CONFIG SET slowlog-log-slower-than 0");
     for _ in 0..2 {
         client.call(&["EVAL", "for i = 1, 3e6 do end", "1", &far]).expect("a reply");
     }
-    say(&mut client, &format!("BLPOP {far} 0.5"));
+    reply_text(&mut client, &format!("BLPOP {far} 0.5"));
     let entries = client.line("SLOWLOG GET 2").expect("a reply");
     let took_us = |at: usize| entries.items()[at].items()[2].int().expect("a duration");
     assert!(took_us(0) < 500_000 && took_us(1) > 1000, "{entries}");
@@ -132,7 +129,7 @@ fn logs_and_monitors_name_the_client() {
     let watch = |node: &Server| {
         let mut monitor = node.connect();
         for line in ["CONFIG SET slowlog-log-slower-than 0", "SLOWLOG RESET", "MONITOR"] {
-            assert_eq!(say(&mut monitor, line), "OK");
+            assert_eq!(reply_text(&mut monitor, line), "OK");
         }
         monitor
     };
@@ -153,7 +150,7 @@ fn logs_and_monitors_name_the_client() {
     }
     for (node, monitor) in cluster.nodes.iter().zip(&mut monitors).skip(1) {
         assert_eq!(logged(node), [""; 0]);
-        say(&mut node.connect(), "ECHO first");
+        reply_text(&mut node.connect(), "ECHO first");
         assert!(text(&monitor.recv().expect("a line")).contains("first"));
     }
 }
@@ -200,23 +197,23 @@ fn info_counts_the_keys_that_dbsize_counts() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.nodes[0].connect();
     for n in 0..90 {
-        say(&mut client, &format!("SET k{n} v {}", if n < 30 { "EX 1000" } else { "" }));
+        reply_text(&mut client, &format!("SET k{n} v {}", if n < 30 { "EX 1000" } else { "" }));
     }
-    ["SELECT 3", "MSET a 1 b 2 c 3 d 4"].iter().for_each(|line| drop(say(&mut client, line)));
+    ["SELECT 3", "MSET a 1 b 2 c 3 d 4"].iter().for_each(|line| drop(reply_text(&mut client, line)));
     let says = |node: &Server, parts: &[&str]| {
-        let info = say(&mut node.connect(), "INFO keyspace");
+        let info = reply_text(&mut node.connect(), "INFO keyspace");
         parts.iter().all(|part| info.contains(part)) && info.matches("db").count() == parts.len()
     };
     let both = ["db0:keys=90,expires=30,avg_ttl=9", "db3:keys=4,expires=0,"];
     eventually("all count all keys", || cluster.nodes.iter().all(|node| says(node, &both)));
     let own = |node: &Server| -> usize {
-        let info = say(&mut node.connect(), "INFO");
+        let info = reply_text(&mut node.connect(), "INFO");
         let count = info.lines().find_map(|line| line.strip_prefix("shoal_keys_served:"));
         count.expect("a field").parse().expect("a number")
     };
     assert_eq!(cluster.nodes.iter().map(own).sum::<usize>(), 94);
 
-    say(&mut client, "FLUSHDB");
+    reply_text(&mut client, "FLUSHDB");
     eventually("the database is gone", || cluster.nodes.iter().all(|node| says(node, &both[..1])));
     // Its partitions are counted once while it is silent, and while others take them over.
     let victim = cluster.nodes.remove(2);
@@ -226,7 +223,7 @@ fn info_counts_the_keys_that_dbsize_counts() {
         cluster.nodes.iter().map(own).sum::<usize>() == 90
     });
 
-    ["SELECT 0", "CONFIG SET redirect moved"].iter().for_each(|line| drop(say(&mut client, line)));
+    ["SELECT 0", "CONFIG SET redirect moved"].iter().for_each(|line| drop(reply_text(&mut client, line)));
     eventually("it counts its own keys", || {
         let size = client.line("DBSIZE").expect("a reply").int().expect("a number");
         size < 90 && says(&cluster.nodes[0], &[&format!("db0:keys={size},")])

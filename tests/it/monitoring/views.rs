@@ -9,22 +9,12 @@ mod meeting;
 mod shard;
 mod zones;
 
-use shoal_testkit::resp::Client;
-use shoal_testkit::{Server, Value};
+use shoal_testkit::Value;
 
 use crate::harness::text;
 
 /// With these directives, no node is taken for silent on a busy machine.
 const PATIENT: [&str; 2] = ["--cluster-lease-time", "1500"];
-
-fn ask(client: &mut Client, line: &str) -> Value {
-    client.line(line).expect("a reply")
-}
-
-/// The text of the reply to a request on a new connection.
-fn say(node: &Server, line: &str) -> String {
-    text(&ask(&mut node.connect(), line))
-}
 
 /// The names and values of a map, in either version of RESP.
 fn pairs(map: &Value) -> Vec<(String, Value)> {

@@ -3,8 +3,9 @@
 mod beside;
 mod of_redis;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, figure, says};
+use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, figure};
 use crate::harness::eventually;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;

@@ -1,7 +1,8 @@
 //! Members whose disks are full, broken or hang, and what CLUSTER STATUS says about disks.
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, member_with};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;

@@ -10,7 +10,8 @@ mod saved;
 mod stopping;
 mod syncs;
 
-use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted};
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;

@@ -2,9 +2,8 @@
 
 mod foreign;
 
-use crate::harness::asking::ask_node;
+use crate::harness::asking::{ask_node, says};
 use crate::harness::cluster::{Cluster, member_with, signal};
-use crate::harness::disk::says;
 use crate::harness::slow_way::{SlowWay, Speed};
 use crate::harness::{self, eventually, node, raw, text};
 use crate::scripting::scripts::pipeline;

@@ -3,6 +3,7 @@
 mod cluster;
 mod faults;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
@@ -41,10 +42,6 @@ redis.call('SET', 'number', -70000, 'PXAT', ARGV[1])
 redis.call('SELECT', 7)
 redis.call('SET', '\0\255', '')
 "#;
-
-fn says(client: &mut Client, line: &str) -> String {
-    client.line(line).expect("a reply").to_string()
-}
 
 /// A field of INFO.
 fn figure(client: &mut Client, name: &str) -> String {

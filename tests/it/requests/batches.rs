@@ -6,16 +6,13 @@ use shoal::state::keyspace::partition::partition_of;
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with};
 use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::text;
 
 /// No node is taken for dead on a busy machine, and one worker has all clients.
 const STEADY: [&str; 4] = ["--workers", "1", "--cluster-lease-time", "5000"];
-
-fn line(client: &mut Client, request: &str) -> String {
-    client.line(request).expect("a reply").to_string()
-}
 
 fn figure(node: &Server, name: &str) -> u64 {
     let info = text(&node.connect().line("INFO stats").expect("a reply"));
@@ -29,15 +26,15 @@ fn figure(node: &Server, name: &str) -> u64 {
 fn clients_that_ask_at_once_get_their_own_answers() {
     let cluster = Cluster::start_with(3, &STEADY);
     let node = &cluster.nodes[0];
-    assert_eq!(line(&mut node.connect(), "ACL SETUSER narrow on >word ~own:* +@all"), "+OK");
+    assert_eq!(says(&mut node.connect(), "ACL SETUSER narrow on >word ~own:* +@all"), "+OK");
     let (clients, keys, rounds) = (70, 6, 3);
     let mut all: Vec<Client> = (0..clients)
         .map(|at| {
             let mut client =
                 Client::connect_resp(node.resp_addr(), 2 + (at / 3 % 2) as u8).expect("a connection");
-            assert_eq!(line(&mut client, &format!("SELECT {}", at / 2 % 3)), "+OK");
+            assert_eq!(says(&mut client, &format!("SELECT {}", at / 2 % 3)), "+OK");
             if at % 5 == 0 {
-                assert_eq!(line(&mut client, "AUTH narrow word"), "+OK");
+                assert_eq!(says(&mut client, "AUTH narrow word"), "+OK");
             }
             client
         })
@@ -72,8 +69,8 @@ fn clients_that_ask_at_once_get_their_own_answers() {
     );
     let mut other = cluster.nodes[1].connect();
     for at in 0..clients {
-        line(&mut other, &format!("SELECT {}", at / 2 % 3));
-        assert_eq!(line(&mut other, &format!("EXISTS own:{at}:0 own:{at}:1 own:{at}:2")), ":3");
+        says(&mut other, &format!("SELECT {}", at / 2 % 3));
+        assert_eq!(says(&mut other, &format!("EXISTS own:{at}:0 own:{at}:1 own:{at}:2")), ":3");
     }
 }
 
@@ -83,7 +80,7 @@ fn a_request_that_waits_holds_up_no_other_of_its_message() {
     let cluster = Cluster::start_with(2, &STEADY);
     let key = key_at(&cluster.nodes[1], "count");
     let mut admin = cluster.nodes[1].connect();
-    assert_eq!(line(&mut admin, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    assert_eq!(says(&mut admin, "CLIENT PAUSE 600000 WRITE"), "+OK");
     let mut clients: Vec<Client> = (0..20).map(|_| cluster.nodes[0].connect()).collect();
     for (at, client) in clients.iter_mut().enumerate() {
         client.send(&[if at % 2 == 0 { "INCR" } else { "EXISTS" }, &key]).expect("sent");
@@ -93,7 +90,7 @@ fn a_request_that_waits_holds_up_no_other_of_its_message() {
     }
     // Meanwhile the waits go from the batch to the connections' own tasks.
     assert_eq!(clients[0].recv_within(Duration::from_millis(400)).expect("a connection"), None);
-    assert_eq!(line(&mut admin, "CLIENT UNPAUSE"), "+OK");
+    assert_eq!(says(&mut admin, "CLIENT UNPAUSE"), "+OK");
     let mut counts: Vec<_> =
         clients.iter_mut().step_by(2).filter_map(|client| client.recv().ok()?.int()).collect();
     counts.sort_unstable();
@@ -121,9 +118,9 @@ fn a_value_that_was_fetched_is_not_used_once_it_has_changed() {
         ("SINTERCARD 2 HERE THERE", 0),
     ];
     let mut client = cluster.nodes[0].connect();
-    assert_eq!(line(&mut client, "MULTI"), "+OK");
+    assert_eq!(says(&mut client, "MULTI"), "+OK");
     for (request, _) in steps {
-        assert_eq!(line(&mut client, &request.replace("THERE", &there).replace("HERE", &here)), "+QUEUED");
+        assert_eq!(says(&mut client, &request.replace("THERE", &there).replace("HERE", &here)), "+QUEUED");
     }
     let replies = client.line("EXEC").expect("a reply");
     assert_eq!(Vec::from_iter(replies.items().iter().map(Value::int)), steps.map(|(_, reply)| Some(reply)));
@@ -144,7 +141,7 @@ fn increment_everywhere(cluster: &Cluster, clients: usize, rounds: i64) {
         for node in cluster.nodes.iter().flat_map(|node| std::iter::repeat_n(node, clients)) {
             let (mut client, keys) = (node.connect(), &keys);
             // It has its worker before the next one connects.
-            assert_eq!(line(&mut client, "PING"), "+PONG");
+            assert_eq!(says(&mut client, "PING"), "+PONG");
             scope.spawn(move || {
                 let pipeline: Vec<u8> = keys.iter().flat_map(|key| encode(&["INCR", key])).collect();
                 for _ in 0..rounds {
@@ -181,12 +178,12 @@ fn a_transaction_at_one_primary_waits_for_its_replicas_once() {
     let (other, mut client) = (other.expect("a node has many partitions"), node.connect());
     // A transaction would leave a record, and the entry that drops it might fall into the trap.
     for key in [&one, &other] {
-        assert_eq!(line(&mut client, &format!("SET {key} first")), "+OK");
+        assert_eq!(says(&mut client, &format!("SET {key} first")), "+OK");
     }
     let ends = [0, 1].map(|at| (&cluster.nodes[at], &speed));
     Trap { word: "second", time: Duration::from_secs(3600), lets_pass: true }.lay(ends);
-    assert_eq!(line(&mut client, &format!("MSET {one} second {other} second")), "+OK");
-    assert_eq!(line(&mut client, &format!("MGET {one} {other}")), r#"["second" "second"]"#);
+    assert_eq!(says(&mut client, &format!("MSET {one} second {other} second")), "+OK");
+    assert_eq!(says(&mut client, &format!("MGET {one} {other}")), r#"["second" "second"]"#);
     assert!(!cluster.logs().contains("no longer acknowledges"), "the replica was given up first");
 }
 
@@ -231,13 +228,13 @@ fn a_read_after_a_message_sees_what_was_written_before_that() {
     let cluster = distant(&[speed.clone(), speed.clone()], &STEADY);
     let (primary, replica) = (&cluster.nodes[0], &cluster.nodes[1]);
     let (key, mut writer, mut subscriber) = (key_at(primary, "job"), primary.connect(), primary.connect());
-    assert_eq!(line(&mut writer, &format!("SET {key} first")), "+OK");
-    line(&mut subscriber, "SUBSCRIBE jobs");
+    assert_eq!(says(&mut writer, &format!("SET {key} first")), "+OK");
+    says(&mut subscriber, "SUBSCRIBE jobs");
     Trap { word: "second", time: Duration::from_millis(500), lets_pass: false }
         .lay([(primary, &speed), (replica, &speed)]);
     writer.send_raw(format!("SET {key} second\r\nPUBLISH jobs ready\r\n").as_bytes()).expect("sent");
     assert_eq!(subscriber.recv().expect("a message").to_string(), r#"["message" "jobs" "ready"]"#);
-    assert_eq!(line(&mut replica.connect(), &format!("GET {key}")), r#""second""#);
+    assert_eq!(says(&mut replica.connect(), &format!("GET {key}")), r#""second""#);
 }
 
 mod long {
@@ -248,9 +245,9 @@ mod long {
     fn messages_go_only_to_nodes_that_have_subscribers_for_them() {
         let cluster = Cluster::start_with(3, &STEADY);
         let [mut listener, mut bystander] = [1, 2].map(|at| cluster.nodes[at].connect());
-        line(&mut listener, "SUBSCRIBE news");
-        line(&mut bystander, "SUBSCRIBE jobs");
-        assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
+        says(&mut listener, "SUBSCRIBE news");
+        says(&mut bystander, "SUBSCRIBE jobs");
+        assert_eq!(says(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
         // A node gets everything while its subscriptions are new.
         cluster.await_that("the paused node is asked", || {
             let mut publisher = cluster.nodes[0].connect();
@@ -259,14 +256,14 @@ mod long {
             reply.inspect(|reply| assert_eq!(reply.int(), Some(1))).is_some()
         });
         assert!(listener.recv().expect("a message").to_string().contains("text"));
-        assert_eq!(line(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
+        assert_eq!(says(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
         // Whoever has been told that it listens misses nothing, from the first message on.
         let mut publisher = cluster.nodes[0].connect();
         for (node, subscribe, publish) in [(2, "SSUBSCRIBE", "SPUBLISH"), (1, "PSUBSCRIBE", "PUBLISH")] {
             let mut late = cluster.nodes[node].connect();
-            assert_eq!(line(&mut publisher, &format!("{publish} late first")), ":0");
-            line(&mut late, &format!("{subscribe} late"));
-            assert_eq!(line(&mut publisher, &format!("{publish} late second")), ":1");
+            assert_eq!(says(&mut publisher, &format!("{publish} late first")), ":0");
+            says(&mut late, &format!("{subscribe} late"));
+            assert_eq!(says(&mut publisher, &format!("{publish} late second")), ":1");
             assert!(late.recv().expect("a message").to_string().contains("second"));
         }
     }
@@ -285,7 +282,7 @@ mod long {
         cluster.nodes.remove(0);
         let mut client = cluster.nodes[1].connect();
         for key in 0..600 {
-            assert_eq!(line(&mut client, &format!("GET count:{key}")), r#""81""#);
+            assert_eq!(says(&mut client, &format!("GET count:{key}")), r#""81""#);
         }
     }
 }

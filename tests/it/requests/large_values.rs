@@ -22,12 +22,12 @@ fn call(client: &mut Client, request: &[&[u8]]) -> Value {
     reply(client)
 }
 
-fn ask(client: &mut Client, line: &str) -> Value {
+fn call_line(client: &mut Client, line: &str) -> Value {
     call(client, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
 }
 
 fn digest(client: &mut Client, key: &str) -> String {
-    text(&ask(client, &format!("DEBUG DIGEST-VALUE {key}")).items()[0])
+    text(&call_line(client, &format!("DEBUG DIGEST-VALUE {key}")).items()[0])
 }
 
 /// Bytes that cannot be compressed: they repeat only beyond the reach of LZF.
@@ -41,7 +41,7 @@ fn noise(len: usize) -> Vec<u8> {
 /// Makes a value of this `kind` out of `count` times this `element`.
 fn fill(client: &mut Client, key: &str, kind: &str, count: usize, element: &[u8]) {
     match kind {
-        "json" => _ = ask(client, &format!("JSON.SET {key} $ []")),
+        "json" => _ = call_line(client, &format!("JSON.SET {key} $ []")),
         "string" => _ = call(client, &[b"SET", key.as_bytes(), &element.repeat(count)]),
         _ => {}
     }
@@ -137,7 +137,7 @@ fn replies_of_all_sizes_keep_their_order_and_the_value_that_was_read() {
         value[..7].copy_from_slice(b"changed");
     }
     let keys = Vec::from_iter(stored.iter().map(|(key, _)| key.as_str())).join(" ");
-    let all = ask(&mut client, &format!("MGET {keys}"));
+    let all = call_line(&mut client, &format!("MGET {keys}"));
     assert!(all.items().iter().map(Value::text).eq(stored.iter().map(|(_, value)| Some(&value[..]))));
 }
 
@@ -181,20 +181,20 @@ mod long {
             let [first, far, near, copy] = [(1, "a"), (2, "b"), (2, "c"), (0, "d")]
                 .map(|(at, name)| key_at(&cluster.nodes[at], &format!("{kind}{name}")));
             fill(&mut client, &first, kind, 40, &noise(50_000));
-            let all = ask(&mut client, &format!("{read} {first} 0 -1"));
+            let all = call_line(&mut client, &format!("{read} {first} 0 -1"));
             for line in [
                 format!("RENAME {first} {far}"),
                 format!("RENAME {far} {near}"),
                 format!("COPY {near} {copy}"),
             ] {
-                assert!(!ask(&mut client, &line).is_error(), "{line}");
+                assert!(!call_line(&mut client, &line).is_error(), "{line}");
             }
-            assert_eq!(ask(&mut client, &format!("EXISTS {first} {far}")).int(), Some(0));
+            assert_eq!(call_line(&mut client, &format!("EXISTS {first} {far}")).int(), Some(0));
             expected.extend([near, copy].map(|key| (format!("{read} {key} 0 -1"), all.clone())));
         }
         for nodes in [3, 2] {
             cluster.nodes.truncate(nodes);
-            expected.iter().for_each(|(line, all)| assert!(ask(&mut client, line) == *all, "{line}"));
+            expected.iter().for_each(|(line, all)| assert!(call_line(&mut client, line) == *all, "{line}"));
         }
     }
 }

@@ -19,8 +19,8 @@ use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, TempDir};
 
 use crate::cluster::joining::{link, stranger};
+use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, signal};
-use crate::harness::disk::says;
 use crate::harness::{BINARY, eventually_within, text};
 use crate::security::tls::Authority;
 

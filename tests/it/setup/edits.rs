@@ -36,7 +36,10 @@ impl Site {
     fn start(flags: &'static [&'static str], files: &[(&str, &str)]) -> Site {
         let mut site = Site { seats: Vec::new(), flags };
         (0..3).for_each(|_| site.add(files));
-        site.await_that(|| site.ask(0, "CLUSTER STATUS"), |seen| seen.contains("left to do: nothing"));
+        site.await_that(
+            || site.reply_or_error(0, "CLUSTER STATUS"),
+            |seen| seen.contains("left to do: nothing"),
+        );
         site
     }
 
@@ -81,7 +84,7 @@ impl Site {
     fn retire(&mut self, at: usize) {
         self.stop(at);
         let forget = format!("CLUSTER FORGET {}", self.seats.remove(at).place.addr);
-        self.await_that(|| self.ask(0, &forget), |seen| seen == "+OK");
+        self.await_that(|| self.reply_or_error(0, &forget), |seen| seen == "+OK");
     }
 
     fn restart(&mut self, at: usize) {
@@ -137,7 +140,7 @@ impl Site {
         client
     }
 
-    fn ask(&self, at: usize, line: &str) -> String {
+    fn reply_or_error(&self, at: usize, line: &str) -> String {
         self.connect(at).line(line).map_or_else(|error| error.to_string(), |reply| reply.to_string())
     }
 
@@ -145,7 +148,7 @@ impl Site {
     #[track_caller]
     fn all_say(&self, line: &str, part: &str) {
         for at in 0..self.seats.len() {
-            self.await_that(|| self.ask(at, line), |seen| seen.contains(part));
+            self.await_that(|| self.reply_or_error(at, line), |seen| seen.contains(part));
         }
     }
 
@@ -176,12 +179,15 @@ fn a_new_password_keeps_the_rights_and_a_new_member_changes_nothing() {
     site.all_say("CLUSTER STATUS", "has database 2, and cannot move");
     site.all_say("AUTH old", "WRONGPASS");
     site.all_say("ACL GETUSER default", "-flushall");
-    assert!(site.ask(1, "CONFIG GET requirepass").contains("new-word") && !site.logs().contains("new-word"));
+    assert!(
+        site.reply_or_error(1, "CONFIG GET requirepass").contains("new-word")
+            && !site.logs().contains("new-word")
+    );
     site.await_named("requirepass", &[0, 2]);
 
     // Neither a rewritten file nor the flag that overrides it undoes a later command.
     site.all_say("CONFIG SET lfu-log-factor 44 lfu-decay-time 5", "OK");
-    assert_eq!(site.ask(2, "CONFIG REWRITE"), "+OK");
+    assert_eq!(site.reply_or_error(2, "CONFIG REWRITE"), "+OK");
     site.await_named("lfu-decay-time", &[0, 1]);
     site.all_say("CONFIG SET lfu-decay-time 66", "OK");
     site.all_say("ACL SETUSER default >second", "OK");
@@ -227,9 +233,9 @@ mod long {
 
         // The file is as it was at the last start, but the node has loaded another one since.
         site.write(0, "users.acl", &format!("{after}user brief on >word\n"));
-        assert_eq!(site.ask(0, "ACL LOAD"), "+OK");
+        assert_eq!(site.reply_or_error(0, "ACL LOAD"), "+OK");
         site.all_say("AUTH brief word", "OK");
-        assert_eq!(site.ask(1, "ACL SAVE"), "+OK");
+        assert_eq!(site.reply_or_error(1, "ACL SAVE"), "+OK");
         site.await_named("user brief", &[2]);
         site.write_all("users.acl", &after);
         site.restart(0);

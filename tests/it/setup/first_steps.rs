@@ -8,8 +8,8 @@ use std::process::Command;
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, signal};
-use crate::harness::disk::says;
 use crate::harness::{self, eventually_within, text};
 
 /// Whether the program succeeds in `dir`, and all that it prints.

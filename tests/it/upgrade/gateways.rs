@@ -5,8 +5,8 @@ use std::path::Path;
 use super::{Seat, previous};
 use crate::cluster::gateways::{gateway_of, log};
 use crate::harness::BINARY;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, signal};
-use crate::harness::disk::says;
 
 #[test]
 fn a_gateway_serves_only_once_no_member_runs_the_previous_release() {

@@ -1,6 +1,7 @@
 //! The rules of caches for commands on keys of several nodes.
 
-use super::{check, in_db, say};
+use super::{check, in_db};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
 use shoal_testkit::resp::Client;
@@ -17,9 +18,9 @@ fn a_command_follows_the_rules_wherever_its_keys_lie() {
         [("RPUSH", "LMOVE", "LEFT LEFT"), ("RPUSH", "BRPOPLPUSH", "0"), ("SADD", "SMOVE", "job")]
     {
         for line in ["FLUSHDB".into(), format!("SET {b} 1"), format!("DEL {b}"), format!("{add} {a} job")] {
-            say(&mut client, &line);
+            says(&mut client, &line);
         }
-        say(&mut client, &format!("{command} {a} {b} {rest}"));
+        says(&mut client, &format!("{command} {a} {b} {rest}"));
         check(&mut client, &[(&format!("EXISTS {a}"), ":0"), (&format!("EXISTS {b}"), ":1")]);
     }
     check(
@@ -32,7 +33,7 @@ fn a_command_follows_the_rules_wherever_its_keys_lie() {
         ],
     );
     assert!(client.line(&format!("TTL {a}")).expect("a reply").int() <= Some(1000));
-    say(&mut client, &format!("LCS {a} {b}"));
+    says(&mut client, &format!("LCS {a} {b}"));
     assert!(client.line(&format!("TTL {a}")).expect("a reply").int() > Some(1000));
 }
 

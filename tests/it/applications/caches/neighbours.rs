@@ -1,6 +1,7 @@
 //! Rules that are meant for sessions and pages leave the locks and counters beside them alone.
 
-use super::{check, figure, in_db, refused, say};
+use super::{check, figure, in_db, refused};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
@@ -153,7 +154,7 @@ fn a_scan_in_small_steps_ends_exactly_the_stale_values_that_match() {
     let lines =
         |n| [format!("SET shop:{n} v PX 1"), format!("SET blog:{n} v PX 1"), format!("SET live:{n} v")];
     pipeline(&mut client, (0..2000).flat_map(lines));
-    eventually("the last has expired", || say(&mut client, "EXISTS blog:1999") == ":0");
+    eventually("the last has expired", || says(&mut client, "EXISTS blog:1999") == ":0");
     let mut cursor = "0".to_string();
     while {
         cursor =
@@ -175,15 +176,15 @@ fn only_keys_that_match_have_rules_by_either_protocol() {
         assert_eq!(hundreds(&mut client, key), if has_rules { 10 } else { 0 }, "{key}");
         pipeline(&mut client, [format!("EXPIRE {key} 100"), format!("GET {key}")]);
         assert_eq!(hundreds(&mut client, key), if has_rules { 10 } else { 1 }, "{key}");
-        say(&mut client, &format!("PEXPIRE {key} 1"));
-        eventually("it expires", || say(&mut client, &format!("EXISTS {key}")) == ":0");
-        assert_eq!(say(&mut client, &format!("MGET {key} {key}")) != "[nil nil]", has_rules, "{key}");
+        says(&mut client, &format!("PEXPIRE {key} 1"));
+        eventually("it expires", || says(&mut client, &format!("EXISTS {key}")) == ":0");
+        assert_eq!(says(&mut client, &format!("MGET {key} {key}")) != "[nil nil]", has_rules, "{key}");
         items
             .line(&format!("set {key} 0 0 1\r\nv\r\ndelete {key}\r\nset {key} 0 0 1\r\nv"))
             .expect("a reply");
-        assert_eq!(say(&mut client, &format!("EXISTS {key}")) == ":0", has_rules, "{key}");
+        assert_eq!(says(&mut client, &format!("EXISTS {key}")) == ":0", has_rules, "{key}");
     }
-    assert!(say(&mut client, "CACHE INFO c").contains(r#""key-patterns" "Sess:*,cart:?,!*_LOCK""#));
+    assert!(says(&mut client, "CACHE INFO c").contains(r#""key-patterns" "Sess:*,cart:?,!*_LOCK""#));
     // Counting does not prolong a limiter's window.
     pipeline(&mut client, ["INCR Sess:n", "EXPIRE Sess:n 100 NX", "INCR Sess:n"]);
     items.line("incr Sess:n 1").expect("a reply");
@@ -198,9 +199,9 @@ fn only_keys_that_match_have_rules_by_either_protocol() {
 fn a_delete_by_memcached_passes_the_lock_of_a_missing_key_to_the_next() {
     let node = node(&[]);
     let (mut first, mut next) = (in_db(&node, 0), node.connect());
-    say(&mut first, "ITEM.LOCK report 100000 CREATE");
+    says(&mut first, "ITEM.LOCK report 100000 CREATE");
     next.send(&["ITEM.LOCK", "report", "100000", "WAIT", "100000", "CREATE"]).expect("sent");
-    eventually("it waits", || say(&mut first, "ITEM.LOCKS").ends_with(":1]]"));
+    eventually("it waits", || says(&mut first, "ITEM.LOCKS").ends_with(":1]]"));
     assert_eq!(node.connect_memcached().line("delete report").expect("a reply"), "NOT_FOUND\r\n");
     let unlock =
         format!("ITEM.UNLOCK report {} VALUE late NX", text(&next.recv().expect("the lock").items()[1]));
@@ -252,14 +253,14 @@ mod long {
                 format!("DEL {made}"),
             ],
         );
-        eventually("they expire", || say(&mut client, &format!("EXISTS {page} {scripted}")) == ":0");
+        eventually("they expire", || says(&mut client, &format!("EXISTS {page} {scripted}")) == ":0");
         check(&mut client, &[("KEYS *page*", "[]")]);
         assert_eq!(exec(&mut client, &["KEYS *scripted*".into()]), "[[]]");
         let same = key_at(&cluster.nodes[1], "same");
         exec(&mut client, &[format!("INCR {same}"), format!("EXPIRE {same} 1000 NX")]);
         signal(&cluster.nodes.remove(1), "KILL");
         for (key, expected) in [(same, 10), (given, 2), (own, 1), (counted, 1)] {
-            say(&mut client, &format!("EXPIRE {key} 200 NX"));
+            says(&mut client, &format!("EXPIRE {key} 200 NX"));
             assert_eq!(hundreds(&mut client, &key), expected, "{key}");
         }
         check(

@@ -1,6 +1,7 @@
 //! A client that has come by the port of a cache stays in that cache.
 
-use super::{check, in_db, local, say};
+use super::{check, in_db, local};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
@@ -35,7 +36,7 @@ fn database_0_is_the_cache_for_commands_rights_and_events() {
     ] {
         assert_eq!(events.recv().expect("an event").to_string(), event);
     }
-    assert!(say(&mut events, "PING").contains("pong"), "each subscription gets an event once");
+    assert!(says(&mut events, "PING").contains("pong"), "each subscription gets an event once");
     let lines = ["SELECT 1", "SET b 2", "COPY b c DB 0", "MOVE b 0", "MULTI", "SELECT 0", "SET d 3", "EXEC"];
     pipeline(&mut client, lines);
     check(&mut client, &[("AUTH app x", "+OK"), ("SELECT 0", "+OK"), ("DBSIZE", ":4")]);
@@ -61,7 +62,7 @@ fn every_address_that_a_cluster_names_there_leads_to_the_cache() {
             == ports.map(i64::from).into()
     });
     for line in ["CLUSTER NODES", "CLUSTER SHARDS", "SENTINEL SENTINELS mymaster"] {
-        let reply = say(&mut client, line);
+        let reply = says(&mut client, line);
         assert!(ports[1..].iter().all(|port| reply.contains(&port.to_string())), "{reply}");
     }
     let own = format!(r#"["127.0.0.1" "{}"]"#, ports[0]);
@@ -77,8 +78,8 @@ fn every_address_that_a_cluster_names_there_leads_to_the_cache() {
     }
 
     let (mut usual, mut dotnet) = (cluster.nodes[0].connect(), connect(ports[0]));
-    [&mut client, &mut usual].into_iter().for_each(|client| drop(say(client, "SUBSCRIBE +switch-master")));
-    say(&mut dotnet, "SUBSCRIBE __Booksleeve_MasterChanged");
+    [&mut client, &mut usual].into_iter().for_each(|client| drop(says(client, "SUBSCRIBE +switch-master")));
+    says(&mut dotnet, "SUBSCRIBE __Booksleeve_MasterChanged");
     signal(&cluster.nodes[2], "KILL");
     let usual_ports = [0, 2].map(|at| cluster.nodes[at].resp_addr().port());
     for (client, [to, from]) in [(&mut client, [ports[0], ports[2]]), (&mut usual, usual_ports)] {

@@ -1,7 +1,8 @@
 //! Memory: quotas, the node's own limit beside them, embedded nodes, and caches without replicas.
 
-use super::{check, figure, in_db, refused, say};
+use super::{check, figure, in_db, refused};
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
@@ -144,7 +145,7 @@ fn a_cache_without_replicas_has_one_copy_that_moves_with_its_partitions_and_dies
         |client: &mut Client| (900_000..1_000_000).contains(&figure(client, "c", "total-memory"));
     eventually("there is one copy", || is_one_copy(&mut client));
     let name = crate::harness::text(&cluster.nodes[1].connect().line("CLUSTER MYID").expect("a reply"));
-    assert!(!say(&mut client, &format!("CLUSTER DRAIN {name}")).starts_with('-'));
+    assert!(!says(&mut client, &format!("CLUSTER DRAIN {name}")).starts_with('-'));
     cluster.settle(2);
     check(&mut client, &[("DBSIZE", ":900"), ("STRLEN k7", ":1001")]);
     eventually("there is one copy", || is_one_copy(&mut client));

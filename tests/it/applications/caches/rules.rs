@@ -1,6 +1,7 @@
 //! `ttl`, `sliding`, `tombstone` and `stale`.
 
-use super::{check, figure, in_db, say};
+use super::{check, figure, in_db};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
@@ -80,7 +81,7 @@ fn a_use_renews_a_sliding_lifetime_and_is_no_change() {
     check(&mut watcher, &[("EXEC", "[]"), ("GET long", "\"v\"")]);
     lives(&mut client, "long", 5000);
     // Reads in quick succession change nothing.
-    let before = say(&mut client, "PEXPIRETIME s");
+    let before = says(&mut client, "PEXPIRETIME s");
     std::thread::sleep(std::time::Duration::from_millis(5));
     check(&mut client, &[("GET s", "\"vw\""), ("PEXPIRETIME s", &before)]);
 }
@@ -90,7 +91,7 @@ fn a_tombstone_drops_plain_writes_and_nothing_else() {
     let node = node(&["--cache", "c db=0 tombstone=1h", "--notify-keyspace-events", "EA"]);
     let (mut client, mut events) = (node.connect(), node.connect());
     pipeline(&mut client, ["SET k v", "DEL k"]);
-    say(&mut events, "PSUBSCRIBE __keyevent*");
+    says(&mut events, "PSUBSCRIBE __keyevent*");
     let plain = [
         ("SET k v", "+OK"),
         ("SETEX k 100 v", "+OK"),
@@ -145,7 +146,7 @@ fn only_an_option_makes_zadd_pass_a_tombstone() {
     let mut client = node.connect();
     pipeline(&mut client, ["SET k v", "DEL k"]);
     check(&mut client, &[("ZADD k 1 nx", ":1"), ("EXISTS k", ":0")]);
-    say(&mut client, "ZADD k CH INCR NX 1 member");
+    says(&mut client, "ZADD k CH INCR NX 1 member");
     check(&mut client, &[("EXISTS k", ":1")]);
 }
 
@@ -161,7 +162,7 @@ fn one_reader_refills_an_expired_string_while_the_others_get_the_old_one() {
     let read = items.line("get item\r\nget item\r\nmg item v").expect("a reply");
     assert_eq!(read, "END\r\nVALUE item 0 3\r\nold\r\nEND\r\nVA 3 Z X\r\nold\r\n");
     assert_eq!(figure(&mut client, "c", "stale-hits"), 4);
-    eventually("another reader is asked to refill it", || say(&mut client, "GET page") == "nil");
+    eventually("another reader is asked to refill it", || says(&mut client, "GET page") == "nil");
     // Whatever replaces or removes a key ends its old value.
     check(&mut client, &[("APPEND page new", ":3"), ("RENAME page away", "+OK")]);
     check(&mut client, &[("DEL deleted", ":0"), ("TAG.DEL ANY tagged", ":0")]);

@@ -1,8 +1,8 @@
 //! Tags, versions and locks are there again after a restart.
 
-use super::{lock, said, version};
+use super::{lock, version};
 use crate::applications::tags::fill;
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::Cluster;
 use crate::harness::disk::{Host, LOGGED, await_rewrite};
 use crate::harness::{self, eventually};
@@ -37,17 +37,17 @@ fn write(client: &mut Client) -> Known {
 
 fn check(node: &Server, known: &Known) {
     let mut client = node.connect();
-    eventually("the data is loaded", || said(&mut client, "DBSIZE") == ":4");
-    assert_eq!(said(&mut client, "TAG.KEYS ALL shop product"), "[\"page\"]");
+    eventually("the data is loaded", || says(&mut client, "DBSIZE") == ":4");
+    assert_eq!(says(&mut client, "TAG.KEYS ALL shop product"), "[\"page\"]");
     assert_eq!(ask(&mut client, "TAG.KEYS ANY shop product old").items().len(), 2);
-    assert_eq!(said(&mut client, "TAG.DEL ANY price"), ":0");
+    assert_eq!(says(&mut client, "TAG.DEL ANY price"), ":0");
     assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), known.handles.len());
-    assert_eq!(said(&mut client, "MGET overdue missing"), "[\"v\" nil]");
+    assert_eq!(says(&mut client, "MGET overdue missing"), "[\"v\" nil]");
     assert!(ask(&mut client, &format!("ITEM.SET page {} new", known.version)).int() > Some(known.version));
     for (key, handle) in ["overdue", "missing"].into_iter().zip(&known.handles) {
         ask(&mut client, &format!("ITEM.UNLOCK {key} {handle}"));
     }
-    assert_eq!(said(&mut client, "EXISTS overdue missing"), ":0");
+    assert_eq!(says(&mut client, "EXISTS overdue missing"), ":0");
 }
 
 fn node_in(dir: &Path, args: &[&str]) -> Server {
@@ -84,7 +84,7 @@ fn the_log_has_them_before_and_after_a_rewrite() {
         let mut client = host.start();
         // This deletion takes several slices.
         fill(&mut client, "key", 2000);
-        assert_eq!(said(&mut client, "TAG.DEL ANY all"), ":2000");
+        assert_eq!(says(&mut client, "TAG.DEL ANY all"), ":2000");
         let known = write(&mut client);
         if rewrites {
             ask(&mut client, "BGREWRITEAOF");
@@ -122,11 +122,11 @@ fn the_samples_with_tagged_locks_of_missing_keys_open() {
             host.restore_file("dump.rdb", SNAPSHOT);
         }
         let mut client = host.start();
-        eventually("the data is loaded", || said(&mut client, "DBSIZE") == ":0");
+        eventually("the data is loaded", || says(&mut client, "DBSIZE") == ":0");
         for (tag, locks_before) in [("price", 2), ("shop", 1)] {
             assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), locks_before);
             ask(&mut client, &format!("TAG.DEL ANY {tag}"));
         }
-        assert_eq!(said(&mut client, "ITEM.LOCKS"), "[]");
+        assert_eq!(says(&mut client, "ITEM.LOCKS"), "[]");
     }
 }

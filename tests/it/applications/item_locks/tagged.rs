@@ -1,14 +1,14 @@
 //! A removal by tag ends the lock of a missing key, so that a value that was computed before it is not stored.
 
-use super::{lock, queue_up, said};
+use super::{lock, queue_up};
 use crate::harness;
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, member};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 fn has_ended(client: &mut Client, key: &str, handle: &str) -> bool {
-    said(client, &format!("ITEM.RENEW {key} {handle} 600000")).starts_with("-NOTLOCKED")
+    says(client, &format!("ITEM.RENEW {key} {handle} 600000")).starts_with("-NOTLOCKED")
 }
 
 fn each_removal_ends_the_lock(node: &Server, key: &str) {
@@ -21,16 +21,16 @@ fn each_removal_ends_the_lock(node: &Server, key: &str) {
     for removal in removals {
         let handle = lock(&mut client, &format!("{key} 600000 CREATE TAGS 2 wait price"));
         let mut waiter = queue_up(node, key, "600000", 0);
-        assert_eq!(said(&mut client, "TAG.KEYS ANY price"), "[]");
-        assert_eq!(said(&mut client, &format!("TAG.GET {key}")), "[]");
-        assert_eq!(said(&mut client, "TAG.DEL ALL price other"), ":0");
+        assert_eq!(says(&mut client, "TAG.KEYS ANY price"), "[]");
+        assert_eq!(says(&mut client, &format!("TAG.GET {key}")), "[]");
+        assert_eq!(says(&mut client, "TAG.DEL ALL price other"), ":0");
         assert!(!has_ended(&mut client, key, &handle));
         for line in removal {
             ask(&mut client, line);
         }
         assert!(has_ended(&mut client, key, &handle), "{removal:?}");
         assert!(!waiter.recv().unwrap().is_error());
-        assert_eq!(said(&mut client, &format!("ITEM.BREAK {key}")), ":1");
+        assert_eq!(says(&mut client, &format!("ITEM.BREAK {key}")), ":1");
     }
 }
 
@@ -40,12 +40,12 @@ fn on_one_node() {
     each_removal_ends_the_lock(&node, "k");
     let mut client = node.connect();
     for wrong in ["TAGS 1 t", "CREATE TAGS 1 t WAIT 1", "CREATE TAGS 2 t"] {
-        assert!(said(&mut client, &format!("ITEM.LOCK k 1000 {wrong}")).starts_with("-ERR"), "{wrong}");
+        assert!(says(&mut client, &format!("ITEM.LOCK k 1000 {wrong}")).starts_with("-ERR"), "{wrong}");
     }
     for write in ["SET k v", "INCR k", "RPUSH k v"] {
         lock(&mut client, "k 600000 CREATE TAGS 1 t");
         ask(&mut client, write);
-        assert_eq!(said(&mut client, "TAG.GET k"), "[]", "{write}");
+        assert_eq!(says(&mut client, "TAG.GET k"), "[]", "{write}");
         ask(&mut client, "DEL k");
     }
 }
@@ -62,7 +62,7 @@ fn a_write_that_a_tombstone_drops_does_not_hide_the_lock() {
         ask(&mut client, line);
     }
     assert!(has_ended(&mut client, "k", &handle));
-    assert_eq!(said(&mut client, "EXISTS k"), ":0");
+    assert_eq!(says(&mut client, "EXISTS k"), ":0");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn through_moves_and_a_failover() {
     ask(&mut client, "TAG.DEL ANY ended");
     drop(cluster.nodes.remove(0));
     assert_eq!(ask(&mut client, "ITEM.LOCKS").items().len(), 40);
-    assert_eq!(said(&mut client, "TAG.DEL ANY moved replicated"), ":0");
-    assert_eq!(said(&mut client, "ITEM.LOCKS"), "[]");
+    assert_eq!(says(&mut client, "TAG.DEL ANY moved replicated"), ":0");
+    assert_eq!(says(&mut client, "ITEM.LOCKS"), "[]");
     each_removal_ends_the_lock(&cluster.nodes[0], &key_at(&cluster.nodes[1], "far"));
 }

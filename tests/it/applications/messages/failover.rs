@@ -5,9 +5,9 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::{Shape, load_function};
-use super::{FAILING, after, hear, increments_and, receive, says, send};
+use super::{FAILING, after, hear, increments_and, receive, send};
 use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
-use crate::harness::asking::ask;
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::eventually;
 

@@ -7,8 +7,8 @@ use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 
 use super::shapes::Shape;
-use super::{FAILING, Site, after, increments_and, payload, says};
-use crate::harness::asking::ask;
+use super::{FAILING, Site, after, increments_and, payload};
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, SETTLES, signal};
 use crate::harness::eventually;
 

@@ -2,8 +2,8 @@
 
 use super::shapes::Shape;
 use super::tracking::keys_in;
-use super::{Site, after, hear, increments_and, says};
-use crate::harness::asking::ask;
+use super::{Site, after, hear, increments_and};
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::Cluster;
 
 /// Tries each of three nodes as that of the writer, of the key and of the listener.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use shoal_testkit::Value;
 
 use super::shapes::Shape;
-use super::{CALM, Site, after, exchange, hear, increments_and, on_redis_and_three_nodes, says, send};
-use crate::harness::asking::ask;
+use super::{CALM, Site, after, exchange, hear, increments_and, on_redis_and_three_nodes, send};
+use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::slow_way::{Speed, distant};
 use crate::harness::text;

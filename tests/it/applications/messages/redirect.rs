@@ -4,8 +4,8 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use super::tracking::keys_in;
-use super::{Site, after, on_redis_and_three_nodes, says};
-use crate::harness::asking::ask;
+use super::{Site, after, on_redis_and_three_nodes};
+use crate::harness::asking::{ask, says};
 use crate::harness::{eventually, text};
 
 #[test]

@@ -14,8 +14,8 @@ mod long {
     fn members_are_killed_and_started_in_turn_without_a_loss() {
         let dir = TempDir::new().unwrap();
         let mut local = Local::start(&dir, &["--nodes", "3"]);
-        assert_eq!(local.ask(0, "DEBUG POPULATE 1000"), "OK");
-        assert!(local.ask(0, "DEBUG ADVANCE 1").contains("single node"));
+        assert_eq!(local.plain_reply(0, "DEBUG POPULATE 1000"), "OK");
+        assert!(local.plain_reply(0, "DEBUG ADVANCE 1").contains("single node"));
         for (line, cause) in
             [("start 0", "is running"), ("kill 3", "no member 3"), ("advance 1", "single node")]
         {
@@ -28,14 +28,14 @@ mod long {
             await_end(&before["pid"]);
             local.order(&format!("start {member}")).unwrap();
             assert_eq!(local.status["nodes"][member]["url"], before["url"]);
-            assert_eq!(local.ask(member, "DBSIZE"), ":1000");
+            assert_eq!(local.plain_reply(member, "DBSIZE"), ":1000");
         }
 
         for line in ["kill 0", "kill 1", "kill 2", "start 0", "start 1", "start 2"] {
             local.order(line).unwrap();
             assert_eq!(TcpStream::connect(local.access(0).1).is_ok(), line.starts_with("start"));
         }
-        assert_eq!(local.ask(1, "INCR k"), ":1");
+        assert_eq!(local.plain_reply(1, "INCR k"), ":1");
         signal(&local.status["nodes"][1]["pid"], "-STOP");
         assert!(local.close());
         (0..3).for_each(|member| await_end(&local.status["nodes"][member]["pid"]));
@@ -47,11 +47,11 @@ mod long {
         let dir = TempDir::new().unwrap();
         let args = ["--nodes", "3", "--dir", ".", "--appendonly", "yes"];
         let mut local = Local::start(&dir, &args);
-        local.ask(0, "DEBUG POPULATE 1000");
+        local.plain_reply(0, "DEBUG POPULATE 1000");
         signal(&local.status["nodes"][1]["pid"], "-STOP");
         assert!(local.close());
         let local = Local::start(&dir, &args);
-        assert_eq!(local.ask(2, "DBSIZE"), ":1000");
+        assert_eq!(local.plain_reply(2, "DBSIZE"), ":1000");
         signal(&local.status["pid"], "-KILL");
         (0..3).for_each(|member| await_end(&local.status["nodes"][member]["pid"]));
     }
@@ -66,11 +66,11 @@ mod long {
             let mut local = Local::start(&dir, &["--dir", ".", "--join", &seed]);
             assert_eq!(local.access(0).0, "");
             eventually_within(MINUTE, "it serves", || {
-                local.ask(0, "CLUSTER INFO").contains("cluster_size:3")
-                    && local.ask(0, "CLUSTER STATUS").contains("left to do: nothing")
+                local.plain_reply(0, "CLUSTER INFO").contains("cluster_size:3")
+                    && local.plain_reply(0, "CLUSTER STATUS").contains("left to do: nothing")
             });
             for key in 0..50 {
-                assert_eq!(local.ask(0, &format!("INCR {key}")), round);
+                assert_eq!(local.plain_reply(0, &format!("INCR {key}")), round);
             }
             assert!(local.close());
         }
@@ -81,11 +81,11 @@ mod long {
         let dir = TempDir::new().unwrap();
         let mut holder = Local::start(&dir, &["--nodes", "3", "--shared", "run"]);
         let listed = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("run/server.json")).unwrap());
-        holder.ask(0, "INCR k");
+        holder.plain_reply(0, "INCR k");
         signal(&holder.status["nodes"][0]["pid"], "-KILL");
         await_end(&holder.status["nodes"][0]["pid"]);
         eventually_within(MINUTE, "the member is back", || TcpStream::connect(holder.access(0).1).is_ok());
-        assert_eq!(holder.ask(0, "INCR k"), ":2");
+        assert_eq!(holder.plain_reply(0, "INCR k"), ":2");
 
         signal(&holder.status["pid"], "-KILL");
         await_end(&holder.status["pid"]);
@@ -96,7 +96,7 @@ mod long {
         eventually_within(2 * MINUTE, "the cluster is back", || {
             listed().is_ok_and(|new| new["pid"] != holder.status["pid"])
         });
-        assert_eq!(holder.ask(0, "INCR k"), ":1");
+        assert_eq!(holder.plain_reply(0, "INCR k"), ":1");
         signal(&listed().unwrap()["pid"], "-TERM");
         assert!(holder.ends());
         eventually_within(MINUTE, "only the shared directory is left", || files_in(&dir) == 1);

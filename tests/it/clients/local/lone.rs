@@ -22,7 +22,7 @@ fn twenty_start_at_once_touch_no_file_and_end_when_their_parents_are_killed() {
     assert!(Client::connect(all[0].access(0).1).unwrap().line("GET k").unwrap().is_error());
     assert!(all[0].client(0).line("SAVE").unwrap().is_error());
     for local in &mut all {
-        assert_eq!(local.ask(0, "INCR k"), ":1");
+        assert_eq!(local.plain_reply(0, "INCR k"), ":1");
         let mut parent =
             Command::new("sleep").arg("60").stdout(local.child.stdin.take().unwrap()).spawn().unwrap();
         parent.kill().unwrap();
@@ -84,16 +84,19 @@ fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_pipeline() {
         client.send(&Vec::from_iter(line.split(' '))).unwrap();
         client
     });
-    eventually("they wait", || local.ask(0, "INFO clients").contains("blocked_clients:4"));
+    eventually("they wait", || local.plain_reply(0, "INFO clients").contains("blocked_clients:4"));
 
     local.order("advance 3600000").unwrap();
     assert!((3600..4000).contains(&(seconds(&local) - began)));
-    assert_eq!([local.ask(0, "EXISTS brief lasting"), local.ask(0, "HEXISTS h f")], [":1", ":0"]);
+    assert_eq!(
+        [local.plain_reply(0, "EXISTS brief lasting"), local.plain_reply(0, "HEXISTS h f")],
+        [":1", ":0"]
+    );
     for timed_out in [pop.recv().unwrap(), read.recv().unwrap()] {
         assert!(timed_out.items().is_empty() && !timed_out.is_error(), "{timed_out}");
     }
     assert_eq!(locker.recv().unwrap().items().len(), 2);
-    local.ask(0, "RPUSH q job");
+    local.plain_reply(0, "RPUSH q job");
     assert_eq!(patient.recv().unwrap().items().len(), 2);
 
     pop.send_raw(b"DEBUG ADVANCE 3600000\r\nEXISTS lasting\r\n").unwrap();
@@ -104,15 +107,15 @@ fn time_moves_for_lifetimes_locks_timeouts_and_the_rest_of_a_pipeline() {
 fn wrong_orders_and_arguments_are_named() {
     let dir = TempDir::new().unwrap();
     let mut local = Local::start(&dir, &["--user", "app on >secret +@all"]);
-    assert_eq!(local.ask(0, "AUTH app secret"), "OK");
+    assert_eq!(local.plain_reply(0, "AUTH app secret"), "OK");
     let long = "x".repeat(1 << 20);
     for (line, cause) in
         [("advance", "number"), ("advance -1", "number"), (&long, "none of"), ("kill 0", "--nodes")]
     {
         assert!(local.order(line).unwrap_err().contains(cause), "{cause}");
     }
-    assert!(local.ask(0, "DEBUG ADVANCE -1").contains("cannot go back"));
-    assert!(local.ask(0, "DEBUG ADVANCE 9223372036854775807").contains("100 years"));
+    assert!(local.plain_reply(0, "DEBUG ADVANCE -1").contains("cannot go back"));
+    assert!(local.plain_reply(0, "DEBUG ADVANCE 9223372036854775807").contains("100 years"));
 
     let taken = local.access(0).1.port().to_string();
     let cases: [(&[&str], &str); 9] = [
@@ -140,12 +143,12 @@ fn with_a_directory_it_saves_its_data_or_says_that_it_could_not() {
         fs::create_dir(dir.join(name)).unwrap();
         for count in [":1", ":2"] {
             let mut local = Local::start(&dir, &[["--dir", name], saving].concat());
-            assert_eq!(local.ask(0, "INCR k"), count);
+            assert_eq!(local.plain_reply(0, "INCR k"), count);
             assert!(local.close());
         }
     }
     let mut local = Local::start(&dir, &["--dir", "snapshot", "--save", "3600 1"]);
-    local.ask(0, "INCR k");
+    local.plain_reply(0, "INCR k");
     fs::remove_dir_all(dir.join("snapshot")).unwrap();
     assert!(!local.close());
     assert!(local.answer().is_err());
@@ -181,7 +184,7 @@ fn its_own_defaults_reach_neither_a_file_nor_a_user_that_is_open_to_all() {
     fs::write(dir.join("users.acl"), "user app on >secret ~* +@all\n").unwrap();
     fs::write(dir.join("app.conf"), "aclfile users.acl\n").unwrap();
     let mut local = Local::start(&dir, &["app.conf"]);
-    assert!(local.ask(0, "DEBUG ADVANCE 1").contains("not allowed"));
+    assert!(local.plain_reply(0, "DEBUG ADVANCE 1").contains("not allowed"));
     assert!(local.client(0).line("CONFIG REWRITE").unwrap().is_error());
     assert!(local.close());
     assert_eq!(fs::read_to_string(dir.join("app.conf")).unwrap(), "aclfile users.acl\n");

@@ -17,7 +17,7 @@ fn workers_share_one_server_through_their_replacement_and_it_ends_after_the_last
     for _generation in 0..2 {
         for mut worker in [(); 8].map(|()| Local::spawn(&dir, SHARED)).map(Local::serving) {
             count += 1;
-            assert_eq!(worker.ask(0, "INCR k"), format!(":{count}"));
+            assert_eq!(worker.plain_reply(0, "INCR k"), format!(":{count}"));
             worker.child.kill().unwrap();
             worker.ends();
             pid = worker.status["pid"].take();
@@ -28,7 +28,7 @@ fn workers_share_one_server_through_their_replacement_and_it_ends_after_the_last
     await_end(&pid);
     assert!(!listing.exists());
     // By now this one is older than ten seconds, so only its holder keeps it running.
-    assert_eq!(held.ask(0, "INCR k"), ":1");
+    assert_eq!(held.plain_reply(0, "INCR k"), ":1");
     signal(&held.status["pid"], "-TERM");
 }
 
@@ -42,7 +42,7 @@ fn a_crashed_server_returns_at_its_url_and_one_that_is_shut_down_does_not() {
         let listed = serde_json::from_slice::<Value>(&fs::read(dir.join("run/cache/server.json")).unwrap());
         listed.is_ok_and(|listed| listed["pid"] != workers[0].status["pid"])
     });
-    assert_eq!(workers[1].ask(0, "INCR k"), ":1");
+    assert_eq!(workers[1].plain_reply(0, "INCR k"), ":1");
     assert!(workers[2].client(0).line("SHUTDOWN").is_err());
     assert!(workers.iter_mut().all(Local::ends));
 }

@@ -7,7 +7,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 use socket2::{Domain, Socket, Type};
 
-use super::{free_addr, say};
+use super::free_addr;
+use crate::harness::asking::reply_text;
 use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::harness::text;
 
@@ -42,7 +43,7 @@ fn every_reply_of_every_sentinel_has_the_same_master() {
     let cluster = Cluster::start_with(3, CALM);
     let sentinel = free_addr();
     assert_eq!(
-        say(&mut cluster.nodes[0].connect(), &format!("CONFIG SET sentinel-port {}", sentinel.port())),
+        reply_text(&mut cluster.nodes[0].connect(), &format!("CONFIG SET sentinel-port {}", sentinel.port())),
         "OK"
     );
     let named = masters(sentinel);
@@ -52,7 +53,7 @@ fn every_reply_of_every_sentinel_has_the_same_master() {
     }
     for (number, master) in named.iter().enumerate() {
         let mut client = connect_as(number, sentinel);
-        assert!(say(&mut client, "INFO sentinel").contains(&format!("address=127.0.0.1:{master},")));
+        assert!(reply_text(&mut client, "INFO sentinel").contains(&format!("address=127.0.0.1:{master},")));
         let mut ask = |line: &str| client.line(line).expect("a reply").to_string();
         let field = format!(r#""port" "{master}""#);
         assert!(ask("SENTINEL MASTERS").contains(&field));
@@ -104,7 +105,7 @@ fn clients_move_when_their_master_goes_and_not_when_a_node_comes() {
     }
 
     let mut admin = cluster.nodes[1].connect();
-    let id = say(&mut admin, "CLUSTER MYID");
+    let id = reply_text(&mut admin, "CLUSTER MYID");
     assert!(!admin.line(&format!("CLUSTER DRAIN {id}")).expect("a reply").is_error());
     let drained = port(&cluster.nodes[1]);
     cluster.await_that("its clients have left", || !masters(sentinel).contains(&drained));

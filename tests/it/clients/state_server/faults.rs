@@ -40,13 +40,13 @@ fn full_memory_fails_the_page_and_evicts_no_session() {
             (100..300).contains(&stored) && statuses[stored..].iter().all(|status| *status == 400),
             "{policy}: {statuses:?}"
         );
-        assert!((0..stored).all(|n| site.ask(&format!("GET {n}")).body == body), "{policy}");
+        assert!((0..stored).all(|n| site.request(&format!("GET {n}")).body == body), "{policy}");
         let keys = node.connect().line("DBSIZE").expect("a reply").int();
         assert_eq!(keys, Some(stored as i64 + if policy == "noeviction" { 100 } else { 0 }), "{policy}");
         // A page that could not save leaves no lock behind, and its user can log out.
-        assert_eq!([site.ask("GET 0 Exclusive:acquire").status, site.put("0", 2, &body)], [200, 400]);
+        assert_eq!([site.request("GET 0 Exclusive:acquire").status, site.put("0", 2, &body)], [200, 400]);
         assert_eq!(
-            [site.ask("GET 0 Exclusive:acquire").status, site.ask("DELETE 0 LockCookie:3").status],
+            [site.request("GET 0 Exclusive:acquire").status, site.request("DELETE 0 LockCookie:3").status],
             [200; 2]
         );
     }
@@ -64,14 +64,14 @@ mod long {
         let mut sites = [Site::connect(addr)];
         play(2, 400, &mut sites, &mut model);
         let dates = |site: &mut Site| -> Vec<_> {
-            (0..12).map(|n| site.ask(&format!("GET held{n}")).number("LockDate")).collect()
+            (0..12).map(|n| site.request(&format!("GET held{n}")).number("LockDate")).collect()
         };
         for n in 0..12 {
             assert_eq!(
                 [sites[0].put(&format!("held{n}"), 0, b"x"), sites[0].put(&format!("sum{n}"), 0, b"0")],
                 [200; 2]
             );
-            sites[0].ask(&format!("GET held{n} Exclusive:acquire"));
+            sites[0].request(&format!("GET held{n} Exclusive:acquire"));
         }
         let before = dates(&mut sites[0]);
         cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &calm));
@@ -101,11 +101,11 @@ mod long {
         );
         play(4, 400, &mut sites, &mut model);
         assert!(before.iter().all(Option::is_some) && dates(&mut sites[0]) == before);
-        eventually("the lock ages", || sites[0].ask("GET held0").number("LockAge") > Some(0));
+        eventually("the lock ages", || sites[0].request("GET held0").number("LockAge") > Some(0));
 
         signal(&cluster.nodes[2], "KILL");
         cluster.await_that("a page fails", || {
-            let status = Site::connect(addr).try_ask("GET sum0", b"").map_or(400, |answer| answer.status);
+            let status = Site::connect(addr).try_request("GET sum0", b"").map_or(400, |answer| answer.status);
             assert!([200, 400].contains(&status), "{status}");
             status == 400
         });

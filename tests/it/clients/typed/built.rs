@@ -1,6 +1,6 @@
 //! Nodes of the builder, and `Cache<K, V>`.
 
-use super::{MINUTE, ask, eventually, in_time};
+use super::{MINUTE, eventually, in_time, plain_reply};
 use shoal::cache::{Error, Eviction, Json, Match, Options, Postcard, Settings, Ttl};
 use shoal::{Builder, Cache, Node};
 use shoal_testkit::TempDir;
@@ -45,7 +45,7 @@ async fn a_node_leaves_its_process_as_it_is() {
     let limits = || std::fs::read_to_string("/proc/self/limits").unwrap();
     let (before, node) = (limits(), builder().start().await.unwrap());
     assert_eq!((limits(), tcp_sockets()), (before.clone(), 0));
-    assert!(ask(&node, "SAVE").starts_with("ERR"));
+    assert!(plain_reply(&node, "SAVE").starts_with("ERR"));
     node.shutdown().await.unwrap();
     let _node = builder().listen(free_address()).max_clients(500).start().await.unwrap();
     // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
@@ -111,7 +111,7 @@ async fn caches_take_free_databases_and_keep_them_through_a_restart() {
         let dir = TempDir::new().unwrap();
         let start = || keeps(builder().dir(&*dir).set("databases", 4)).start();
         let node = start().await.unwrap();
-        ask(&node, "SET in-database-1 x");
+        plain_reply(&node, "SET in-database-1 x");
         for name in ["a", "b"] {
             node.open::<u8, String>(name).await.unwrap().set(&1, &name.into()).await.unwrap();
         }
@@ -126,7 +126,7 @@ async fn caches_take_free_databases_and_keep_them_through_a_restart() {
         for (ttl, saved) in [("1h", &["b", "a"][..]), ("2h", &["c", "b", "a"])] {
             let declared = format!("declared db=1 ttl={ttl}");
             let node = keeps(builder().dir(&*dir).set("cache", &declared)).start().await.unwrap();
-            assert!(ask(&node, "CONFIG GET cache").contains(&declared));
+            assert!(plain_reply(&node, "CONFIG GET cache").contains(&declared));
             for name in saved {
                 assert_eq!(
                     node.open::<u8, String>(name).await.unwrap().get(&1).await.unwrap().unwrap(),
@@ -176,7 +176,7 @@ async fn counters_lifetimes_and_quotas() {
         hits.incr("b", i64::MAX).await.is_err() && hits.incr_with_ttl("b", i64::MAX, MINUTE).await.is_err()
     );
     assert_eq!(hits.update("b", &Options::new(), |old| old.unwrap() * 21).await.unwrap(), 42);
-    assert_eq!(ask(&node, "GET b"), "42");
+    assert_eq!(plain_reply(&node, "GET b"), "42");
     assert_eq!(hits.untyped().database().await.unwrap(), 1);
     assert!(hits.persist("a").await.unwrap() && hits.remove("b").await.unwrap());
     assert_eq!([hits.ttl("a").await.unwrap(), hits.ttl("b").await.unwrap()], [Ttl::Unlimited, Ttl::Missing]);
@@ -276,11 +276,11 @@ async fn shutdown_keeps_to_what_a_client_has_ordered() {
     let dir = TempDir::new().unwrap();
     let start = || builder().dir(&*dir).snapshot_every(MINUTE * 60).start();
     let node = start().await.unwrap();
-    assert_eq!(["SET k saved", "SAVE", "SET k mistake"].map(|line| ask(&node, line)), ["OK"; 3]);
+    assert_eq!(["SET k saved", "SAVE", "SET k mistake"].map(|line| plain_reply(&node, line)), ["OK"; 3]);
     assert!(super::client(&node).line("SHUTDOWN NOSAVE").is_err());
     in_time(node.stopped()).await.unwrap();
     node.shutdown().await.unwrap();
-    assert_eq!(ask(&start().await.unwrap(), "GET k"), "saved");
+    assert_eq!(plain_reply(&start().await.unwrap(), "GET k"), "saved");
 }
 
 /// The removal of its directive used to drop the cache from the cluster, and `open` then made an empty one.
@@ -294,8 +294,8 @@ async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_roun
     let second = start("carts db=1").await.unwrap();
     second.open::<u8, u8>("carts").await.unwrap().set(&1, &7).await.unwrap();
     eventually("the cluster settles", async || {
-        ask(&second, "CLUSTER INFO").contains("cluster_size:2")
-            && ask(&second, "CLUSTER STATUS").contains("left to do: nothing")
+        plain_reply(&second, "CLUSTER INFO").contains("cluster_size:2")
+            && plain_reply(&second, "CLUSTER STATUS").contains("left to do: nothing")
     })
     .await;
     second.shutdown().await.unwrap();
@@ -303,12 +303,12 @@ async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_roun
     let second = start("pages db=3").await.unwrap();
     second.open::<u8, u8>("pages").await.unwrap();
     assert_eq!(second.open::<u8, u8>("carts").await.unwrap().get(&1).await.unwrap(), Some(7));
-    assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 pages db=3"));
+    assert!(plain_reply(&second, "CONFIG GET cache").contains("carts db=1 pages db=3"));
     second.shutdown().await.unwrap();
 
     let second = start("renamed db=3").await.unwrap();
     second.open::<u8, u8>("renamed").await.unwrap();
-    assert!(ask(&second, "CONFIG GET cache").contains("carts db=1 renamed db=3"));
+    assert!(plain_reply(&second, "CONFIG GET cache").contains("carts db=1 renamed db=3"));
 }
 
 #[tokio::test]

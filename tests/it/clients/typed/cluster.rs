@@ -1,6 +1,6 @@
 //! The typed API on three nodes, and its near cache.
 
-use super::{MINUTE, ask, await_waiters, client, eventually, in_time, node};
+use super::{MINUTE, await_waiters, client, eventually, in_time, node, plain_reply};
 use shoal::Node;
 use shoal::cache::{Cache, Error, Event, Match, Options};
 use shoal_testkit::TempDir;
@@ -39,8 +39,8 @@ pub(super) async fn three(directives: &[(&str, &str)]) -> ([Node; 3], TempDir) {
 }
 
 pub(super) fn is_settled(node: &Node) -> bool {
-    ask(node, "CLUSTER INFO").contains("cluster_size:3")
-        && ask(node, "CLUSTER STATUS").contains("left to do: nothing")
+    plain_reply(node, "CLUSTER INFO").contains("cluster_size:3")
+        && plain_reply(node, "CLUSTER STATUS").contains("left to do: nothing")
 }
 
 fn keys() -> impl Iterator<Item = String> {
@@ -139,7 +139,7 @@ async fn nodes_share_values_tags_updates_computations_and_events() {
 async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
     let (mut nodes, _files) = three(&[("cluster-lease-time", "2000")]).await;
     // The parts of a flush are answered in this order.
-    nodes.sort_by_cached_key(|node| ask(node, "CLUSTER MYID"));
+    nodes.sort_by_cached_key(|node| plain_reply(node, "CLUSTER MYID"));
     let (plain, other) = (nodes[0].cache("shop"), nodes[1].cache("shop"));
     let near = plain.with_near_cache(1 << 20);
     warm(&near, &other, 1).await;
@@ -154,13 +154,13 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
 
     for command in ["TAG.DEL ANY all", "SWAPDB 1 5", "FLUSHALL"] {
         warm(&near, &other, 4).await;
-        ask(&nodes[2], command);
+        plain_reply(&nodes[2], command);
         follows(&near, None, command).await;
     }
 
     // Keys are read from a node between this node's part of a flush and that node's.
     warm(&near, &other, 4).await;
-    ask(&nodes[1], "CLIENT PAUSE 60000 WRITE");
+    plain_reply(&nodes[1], "CLIENT PAUSE 60000 WRITE");
     let mut flusher = client(&nodes[0]);
     flusher.send(&["FLUSHALL"]).unwrap();
     eventually("this node is flushed", async || near.near_cache_stats().keys == 0).await;
@@ -168,13 +168,13 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
         !all_are(&near, None).await && near.near_cache_stats().keys > 0
     })
     .await;
-    ask(&nodes[1], "CLIENT UNPAUSE");
+    plain_reply(&nodes[1], "CLIENT UNPAUSE");
     flusher.recv().unwrap();
     follows(&near, None, "a late flush").await;
 
     // The near cache stays a reader when the connections that have read for it end.
     warm(&near, &other, 5).await;
-    ask(&nodes[0], "CLIENT KILL TYPE normal");
+    plain_reply(&nodes[0], "CLIENT KILL TYPE normal");
     set_all(&other, 6).await;
     follows(&near, Some(6), "closed connections").await;
 
@@ -197,10 +197,10 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
     follows(&near, Some(10), "races").await;
 
     warm(&near, &other, 11).await;
-    let third = ask(&nodes[2], "CLUSTER MYID");
-    assert_eq!(ask(&nodes[0], &format!("CLUSTER MOVE 0-8191 {third}")), "OK");
+    let third = plain_reply(&nodes[2], "CLUSTER MYID");
+    assert_eq!(plain_reply(&nodes[0], &format!("CLUSTER MOVE 0-8191 {third}")), "OK");
     eventually("the move ends", async || {
-        nodes.iter().all(|node| ask(node, "CLUSTER STATUS").contains("left to do: nothing"))
+        nodes.iter().all(|node| plain_reply(node, "CLUSTER STATUS").contains("left to do: nothing"))
     })
     .await;
     set_all(&other, 12).await;
@@ -216,7 +216,7 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
     assert!(all_are(&near, None).await);
 
     // Hits do not keep the reads of a sliding cache from its nodes.
-    assert_eq!(ask(&nodes[0], "CACHE SET shop db=1 ttl=10s sliding=yes"), "OK");
+    assert_eq!(plain_reply(&nodes[0], "CACHE SET shop db=1 ttl=10s sliding=yes"), "OK");
     set_all(&plain, 13).await;
     assert!(all_are(&near, Some(13)).await);
     sleep(Duration::from_millis(110)).await;
@@ -290,8 +290,10 @@ mod long {
         }
         in_time(steps.wait()).await;
         first.stop();
-        eventually("the others take over", async || ask(&second, "CLUSTER INFO").contains("cluster_size:2"))
-            .await;
+        eventually("the others take over", async || {
+            plain_reply(&second, "CLUSTER INFO").contains("cluster_size:2")
+        })
+        .await;
         in_time(steps.wait()).await;
         in_time(computations.join_all()).await;
         assert!(all_are(&shop, Some(1)).await);

@@ -1,6 +1,6 @@
 //! `get_or_compute` when the computation or the cache fails.
 
-use super::{MINUTE, ask, in_time, node};
+use super::{MINUTE, in_time, node, plain_reply};
 use futures_util::future::join_all;
 use shoal::Cache;
 use shoal::cache::{Computed, Error, Options};
@@ -88,7 +88,7 @@ async fn a_cache_that_is_locked_full_or_stopped_fails_the_call_unless_it_is_to_f
     assert_eq!(shop.get(&1).await.unwrap(), None);
 
     shop.set(&2, &2).await.unwrap();
-    ask(&node, "CONFIG SET maxmemory 1");
+    plain_reply(&node, "CONFIG SET maxmemory 1");
     check(Options::new(), |error| matches!(error, Error::OutOfMemory(_))).await;
 
     node.stop();

@@ -1,7 +1,7 @@
 //! Locks, versions, tags and events with keys that are no text, and values that are no JSON.
 
 use super::cluster::three;
-use super::{MINUTE, ask, in_time, node};
+use super::{MINUTE, in_time, node, plain_reply};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use shoal::Node;
 use shoal::cache::{Error, Event, Match, Newer, Op, Options, Postcard, Version};
@@ -27,7 +27,7 @@ async fn check_items(writing: &Node, reading: &Node) {
     // As text, all of these would be the same sixteen replacement characters.
     let keys = Vec::from_iter((0xf8..=0xff).map(|byte| [byte; 16]));
     let (options, mut events) = (Options::new().tag("all"), reader.events("").await.unwrap());
-    ask(writing, "SET foreign 1 TAGS 1 all");
+    plain_reply(writing, "SET foreign 1 TAGS 1 all");
     for key in &keys {
         let lock = writer.lock(key, MINUTE, Duration::ZERO).await.unwrap();
         assert!(matches!(reader.lock(key, MINUTE, Duration::ZERO).await, Err(Error::Locked)));
@@ -68,7 +68,7 @@ async fn a_removal_by_modify_loses_no_concurrent_change() {
     };
     stock.set(&key, &1).await.unwrap();
     let restocked_meanwhile = |count| {
-        ask(&node, "SET tea:7 2 IFEQ 1");
+        plain_reply(&node, "SET tea:7 2 IFEQ 1");
         take_one(count)
     };
     assert_eq!(stock.modify(&key, &options, restocked_meanwhile).await.unwrap(), Op::Set(1));

@@ -1,6 +1,6 @@
 //! The typed API on one node.
 
-use super::{MINUTE, ask, await_waiters, client, eventually, figure, in_time, node, node_from};
+use super::{MINUTE, await_waiters, client, eventually, figure, in_time, node, node_from, plain_reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shoal::cache::{Cache, Error, Event, Match, Newer, Options, Version};
@@ -53,7 +53,7 @@ async fn values_return_as_they_were_and_other_clients_can_read_them() {
 
     shop.set("text", &"hello").await.unwrap();
     shop.set("count", &41).await.unwrap();
-    assert_eq!([ask(&node, "GET text"), ask(&node, "INCR count")], ["hello", ":42"]);
+    assert_eq!([plain_reply(&node, "GET text"), plain_reply(&node, "INCR count")], ["hello", ":42"]);
     assert_eq!(shop.get("count").await.unwrap(), Some(42));
     let long = "k".repeat(100_000);
     shop.set(&long, &1).await.unwrap();
@@ -81,7 +81,7 @@ async fn keys_are_added_tagged_and_removed() {
     assert!(shop.remove("three").await.unwrap() && !shop.remove("three").await.unwrap());
     shop.set("four", &4).await.unwrap();
     shop.clear().await.unwrap();
-    assert_eq!(ask(&node, "DBSIZE"), ":0");
+    assert_eq!(plain_reply(&node, "DBSIZE"), ":0");
 }
 
 #[tokio::test]
@@ -89,9 +89,9 @@ async fn bad_input_gets_its_error_and_changes_nothing() {
     let node = node(&[("proto-max-bulk-len", "1mb")]);
     let (shop, later) = (node.cache("shop"), node.cache("later"));
     assert!(matches!(later.get::<u8>("k").await, Err(Error::UnknownCache(name)) if name == "later"));
-    assert_eq!(ask(&node, "CACHE SET later db=2"), "OK");
+    assert_eq!(plain_reply(&node, "CACHE SET later db=2"), "OK");
     later.set("k", &1).await.unwrap();
-    ask(&node, "CACHE DROP later");
+    plain_reply(&node, "CACHE DROP later");
     assert!(matches!(later.set("k", &1).await, Err(Error::UnknownCache(_))));
 
     shop.set("k", "text").await.unwrap();
@@ -103,7 +103,7 @@ async fn bad_input_gets_its_error_and_changes_nothing() {
     assert!(matches!(shop.set("k", &"x".repeat(2 << 20)).await, Err(Error::Refused(_))));
     assert!(matches!(shop.events("").await, Err(Error::EventsOff)));
     assert_eq!(shop.get_versioned::<String>("k").await.unwrap().unwrap().0, "text");
-    ask(&node, "RPUSH list a");
+    plain_reply(&node, "RPUSH list a");
     assert!(matches!(shop.get::<String>("list").await, Err(Error::WrongType)));
 }
 
@@ -116,8 +116,8 @@ async fn what_restricts_other_clients_does_not_restrict_the_program() {
     for round in 0..3 {
         shop.set("k", &round).await.unwrap();
         assert_eq!(shop.get("k").await.unwrap(), Some(round));
-        assert_eq!(ask(&node, "fetch k"), round.to_string());
-        assert_ne!(ask(&node, "CLIENT KILL TYPE normal"), ":0");
+        assert_eq!(plain_reply(&node, "fetch k"), round.to_string());
+        assert_ne!(plain_reply(&node, "CLIENT KILL TYPE normal"), ":0");
     }
 }
 
@@ -132,7 +132,7 @@ fn reads_of_many_threads_are_local_and_all_counted() {
         .poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
     assert!(matches!(first, std::task::Poll::Ready(Ok(Some(7)))));
 
-    ask(&node, "CONFIG RESETSTAT");
+    plain_reply(&node, "CONFIG RESETSTAT");
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -146,8 +146,8 @@ fn reads_of_many_threads_are_local_and_all_counted() {
         }
     });
     assert_eq!([figure(&node, "keyspace_hits"), figure(&node, "keyspace_misses")], [4000, 4000]);
-    assert!(ask(&node, "INFO commandstats").contains("cmdstat_get:calls=8000,"));
-    let info = ask(&node, "CACHE INFO shop");
+    assert!(plain_reply(&node, "INFO commandstats").contains("cmdstat_get:calls=8000,"));
+    let info = plain_reply(&node, "CACHE INFO shop");
     assert_eq!(info.matches("4000").count(), 2, "{info}");
 }
 
@@ -197,7 +197,7 @@ async fn versions_detect_changes() {
     let interrupted = |old: Option<u8>| {
         seen.push(old);
         if seen.len() == 1 {
-            ask(&node, "INCRBY k 10");
+            plain_reply(&node, "INCRBY k 10");
         }
         old.unwrap() + 1
     };
@@ -232,7 +232,7 @@ async fn locks_are_awaited_in_order_and_end_with_their_guards() {
 
     let lock = shop.lock("k", MINUTE, Duration::ZERO).await.unwrap();
     lock.renew(MINUTE).await.unwrap();
-    ask(&node, "ITEM.BREAK k");
+    plain_reply(&node, "ITEM.BREAK k");
     assert!(matches!(lock.renew(MINUTE).await, Err(Error::LockLost)));
     assert!(matches!(lock.set_and_unlock("late", &options).await, Err(Error::LockLost)));
     assert_eq!(shop.get("k").await.unwrap(), Some(vec![0_u8, 2]));
@@ -293,7 +293,7 @@ async fn a_computation_that_fails_or_is_cancelled_leaves_its_turn_to_the_next() 
 
     let overtaken = async { shop.set("other", "newer").await.map(|()| "older".to_string()) };
     shop.get_or_compute("other", &options, overtaken).await.unwrap();
-    assert_eq!(ask(&node, "GET other"), "newer");
+    assert_eq!(plain_reply(&node, "GET other"), "newer");
 }
 
 #[tokio::test]
@@ -305,7 +305,7 @@ async fn events_tell_of_changes_and_of_gaps() {
     shop.set("a:1", &1).await.unwrap();
     shop.set_with("[a]:1", &1, &Options::new().ttl(MINUTE).tag("t")).await.unwrap();
     shop.lock("[a]:1", MINUTE, MINUTE).await.unwrap().unlock().await.unwrap();
-    ask(&node, "RENAME [a]:1 [a]:2");
+    plain_reply(&node, "RENAME [a]:1 [a]:2");
     shop.expire("[a]:2", Duration::from_millis(1)).await.unwrap();
     let (one, two) = (String::from("[a]:1"), String::from("[a]:2"));
     for event in [Event::Written(one.clone()), Event::Removed(one.clone()), Event::Written(two.clone())] {
@@ -313,7 +313,7 @@ async fn events_tell_of_changes_and_of_gaps() {
     }
     assert_eq!(in_time(events.next()).await.unwrap(), Event::Expired(two));
     for gap in ["FLUSHDB", "CLIENT KILL TYPE pubsub"] {
-        ask(&node, gap);
+        plain_reply(&node, gap);
         assert_eq!(in_time(events.next()).await.unwrap(), Event::Missed, "{gap}");
     }
     shop.set(&one, &1).await.unwrap();
@@ -355,7 +355,7 @@ async fn maxmemory_counts_the_node_and_not_the_program() {
     assert!((LIMIT * 3 / 4..LIMIT + 100_000).contains(&used), "{used}");
     assert!((LIMIT / 2..LIMIT).contains(&(kept * 10_000)), "{kept}");
 
-    ask(&node, "CONFIG SET maxmemory-policy noeviction maxmemory 4mb");
+    plain_reply(&node, "CONFIG SET maxmemory-policy noeviction maxmemory 4mb");
     assert!(matches!(shop.set("more", &value).await, Err(Error::OutOfMemory(_))));
     assert_eq!(shop.get("1999").await.unwrap(), Some(value));
     drop(heap);

@@ -7,8 +7,8 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, memcache};
 
 use super::{converse, figure, gateway, next};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, cluster_port, key_at, member_with};
-use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 
 #[test]

@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::{figure, gateway, next};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 
 #[test]
 fn gateways_are_listed_apart_and_leave_nothing_behind() {

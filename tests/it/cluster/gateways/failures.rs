@@ -4,10 +4,10 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::stalls::repeat_if_stalled;
 
 use super::{gateway, gateway_of, log, next};
+use crate::harness::asking::says;
 use crate::harness::cluster::{
     Cluster, SETTLES, Writer, assert_no_errors, assert_nothing_lost, key_at, member, signal,
 };
-use crate::harness::disk::says;
 use crate::harness::{self, eventually_within};
 
 /// Has each of the `signals` go to another node. Writers, consumers and subscribers at a gateway must notice nothing.

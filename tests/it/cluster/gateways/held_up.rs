@@ -6,8 +6,8 @@ use shoal_testkit::Server;
 
 use super::{converse, figure, gateway};
 use crate::failures::once::FOR_EVER;
+use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::eventually_within;
 use crate::harness::slow_way::{Speed, Trap, distant, distant_member};
 

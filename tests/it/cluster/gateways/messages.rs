@@ -5,8 +5,8 @@ use shoal_testkit::resp::Client;
 
 use super::{converse, gateway, next};
 use crate::applications::messages::shapes::{Shape, load_function};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 
 #[test]
 fn messages_pass_between_gateways_and_nodes_and_are_counted() {

@@ -4,8 +4,8 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
 use super::{converse, gateway, gateway_of};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, member_with};
-use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 
 const RENAMES: [&str; 6] = ["--rename-command", "FLUSHALL", "", "--rename-command", "DBSIZE", "count"];

@@ -6,9 +6,9 @@ use std::time::Duration;
 use shoal_testkit::Server;
 
 use super::{converse, gateway, next};
+use crate::harness::asking::says;
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::slow_way::{Speed, distant};
 use crate::migration::warm::{await_sync, redis};
 
@@ -98,13 +98,13 @@ mod long {
                 [site.put(&format!("sum{n}"), 0, b"0"), site.put(&format!("held{n}"), 0, b"x")],
                 [200; 2]
             );
-            assert_eq!(site.ask(&format!("GET held{n} Exclusive:acquire")).status, 200);
+            assert_eq!(site.request(&format!("GET held{n} Exclusive:acquire")).status, 200);
         }
         // An acquire that ran twice would find its own lock.
         across_failover(&mut cluster, |step| {
             assert_eq!(site.count(&format!("sum{}", step % SESSIONS)), Some(step / SESSIONS + 1));
         });
-        assert!((0..SESSIONS).all(|n| site.ask(&format!("GET held{n}")).status == 423));
+        assert!((0..SESSIONS).all(|n| site.request(&format!("GET held{n}")).status == 423));
     }
 
     /// A round trip takes longer here than a gateway waits at first before it asks another node for its lease.

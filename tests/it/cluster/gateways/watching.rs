@@ -4,8 +4,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{converse, figure, gateway, next};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::{eventually_within, text};
 
 fn name_of(gateway: &Server) -> String {

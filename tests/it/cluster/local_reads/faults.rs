@@ -1,6 +1,6 @@
 //! No read is stale while a replica stands still, and writes go on without it.
 
-use super::{ask, await_lease, start};
+use super::{await_lease, last_reply, start};
 use crate::harness::cluster::{Cluster, key_at, signal};
 
 #[test]
@@ -18,9 +18,9 @@ fn a_replica_that_was_paused_does_not_read_what_it_has_missed() {
         (format!("SELECT 1; {}", for_all("SET # x; MOVE # 0")), ":1"),
     ];
     for (write, expected) in writes {
-        super::read_locally(replica, || ask(&mut reader, &for_all("EXISTS #")));
+        super::read_locally(replica, || last_reply(&mut reader, &for_all("EXISTS #")));
         signal(replica, "STOP");
-        ask(&mut writer, &write);
+        last_reply(&mut writer, &write);
         keys.iter().for_each(|key| reader.send(&["EXISTS", key]).unwrap());
         signal(replica, "CONT");
         keys.iter().for_each(|key| assert_eq!(reader.recv().unwrap().to_string(), expected, "{key}"));
@@ -34,8 +34,8 @@ fn reads_are_local_again_after_a_failover() {
     await_lease(&cluster.nodes[2], &mut cluster.nodes[2].connect(), &own);
     await_lease(&cluster.nodes[1], &mut cluster.nodes[1].connect(), &lost);
     signal(&cluster.nodes[2], "KILL");
-    assert_eq!(ask(&mut cluster.nodes[0].connect(), &format!("MSET {own} x {lost} x")), "+OK");
+    assert_eq!(last_reply(&mut cluster.nodes[0].connect(), &format!("MSET {own} x {lost} x")), "+OK");
     let (node, mut reader) = (&cluster.nodes[1], cluster.nodes[1].connect());
-    assert_eq!(ask(&mut reader, &format!("EXISTS {own} {lost}")), ":2");
-    assert_eq!(super::read_locally(node, || ask(&mut reader, &format!("EXISTS {own} {lost}"))), ":2");
+    assert_eq!(last_reply(&mut reader, &format!("EXISTS {own} {lost}")), ":2");
+    assert_eq!(super::read_locally(node, || last_reply(&mut reader, &format!("EXISTS {own} {lost}"))), ":2");
 }

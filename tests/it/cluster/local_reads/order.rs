@@ -6,7 +6,7 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 
-use super::{ask, await_lease, start};
+use super::{await_lease, last_reply, start};
 use crate::harness::cluster::{key_at, signal};
 use crate::harness::eventually;
 
@@ -25,13 +25,13 @@ impl Scene<'_> {
     fn begin(&mut self, key: &str, then: &str) {
         let client = self.clients.push_mut(self.primary.connect());
         client.send_raw(format!("SET {key} x\r\n{}\r\n", then.replace("; ", "\r\n")).as_bytes()).unwrap();
-        eventually("it has run", || ask(&mut self.observer, &format!("EXISTS {key}")) == ":1");
+        eventually("it has run", || last_reply(&mut self.observer, &format!("EXISTS {key}")) == ":1");
     }
 
     /// Whether the primary has yet to write `second`, although it has run a later write in that partition.
     fn is_second_unwritten(&mut self) -> bool {
         self.begin(&format!("{{{}}}later", self.second), "");
-        ask(&mut self.observer, &format!("EXISTS {}", self.second)) == ":0"
+        last_reply(&mut self.observer, &format!("EXISTS {}", self.second)) == ":0"
     }
 }
 
@@ -43,7 +43,7 @@ fn check(waits: impl Fn(&mut Scene) -> bool) {
         let [first, second] = ["first", "second"].map(|name| key_at(primary, name));
         let mut scene = Scene { primary, observer: other.connect(), first, second, clients: Vec::new() };
         await_lease(other, &mut scene.observer, &scene.first);
-        ask(&mut scene.observer, "READONLY");
+        last_reply(&mut scene.observer, "READONLY");
         signal(paused, "STOP");
         let has_waited = waits(&mut scene);
         signal(paused, "CONT");

@@ -1,6 +1,6 @@
 //! Eviction and the rules of caches see the reads that replicas answer.
 
-use super::{ask, await_lease, local_reads, read_locally, start};
+use super::{await_lease, last_reply, local_reads, read_locally, start};
 use crate::harness::cluster::key_at;
 use crate::harness::eventually;
 use crate::scripting::scripts::pipeline;
@@ -11,11 +11,11 @@ fn the_primary_knows_when_and_how_often_a_key_was_read() {
     let (node, mut client) = (&cluster.nodes[0], cluster.nodes[0].connect());
     let key = key_at(&cluster.nodes[1], "key");
     let number = |line: &str| node.connect().line(&format!("{line} {key}")).unwrap().int().unwrap();
-    ask(&mut client, &format!("SET {key} x"));
+    last_reply(&mut client, &format!("SET {key} x"));
     eventually("it is idle", || number("OBJECT IDLETIME") >= 3);
     await_lease(node, &mut client, &key);
     assert!(number("OBJECT IDLETIME") >= 3);
-    read_locally(node, || ask(&mut client, &format!("GET {key}")));
+    read_locally(node, || last_reply(&mut client, &format!("GET {key}")));
     // If the lease runs out meanwhile, a request may overtake the report of a read.
     eventually("the primary has heard of it", || number("OBJECT IDLETIME") < 3);
 
@@ -23,12 +23,12 @@ fn the_primary_knows_when_and_how_often_a_key_was_read() {
     assert_eq!(memcached.line(&format!("mg {key} h u\r\nmg {key}")).unwrap(), "HD h0\r\nHD\r\n");
     eventually("it has been fetched", || memcached.line(&format!("mg {key} h u")).unwrap() == "HD h1\r\n");
 
-    ask(&mut client, &format!("CONFIG SET maxmemory-policy allkeys-lfu; DEL {key}; SET {key} x"));
+    last_reply(&mut client, &format!("CONFIG SET maxmemory-policy allkeys-lfu; DEL {key}; SET {key} x"));
     for replica in [node, &cluster.nodes[2]] {
         let mut client = replica.connect();
         await_lease(replica, &mut client, &key);
         pipeline(&mut client, vec![format!("GET {key}"); 10_000]);
-        ask(&mut client, &format!("OBJECT FREQ {key}"));
+        last_reply(&mut client, &format!("OBJECT FREQ {key}"));
     }
     // 20,000 reads give 205 on average, and half of them 146.
     assert!(number("OBJECT FREQ") > 160);
@@ -56,22 +56,22 @@ fn a_read_renews_a_sliding_lifetime_and_one_reader_refills_a_stale_value() {
     let cluster = start(&["--cache", "sessions db=0 ttl=1h sliding=yes", "--cache", "pages db=1 stale=1h"]);
     let (node, mut client) = (&cluster.nodes[0], cluster.nodes[0].connect());
     let key = key_at(&cluster.nodes[1], "key");
-    ask(&mut client, &format!("SET {key} x EX 100; SET {{{key}}}later x"));
+    last_reply(&mut client, &format!("SET {key} x EX 100; SET {{{key}}}later x"));
     await_lease(node, &mut client, &format!("{{{key}}}later"));
-    let value = ask(&mut client, &format!("GET {key}"));
+    let value = last_reply(&mut client, &format!("GET {key}"));
     assert!(cluster.nodes[1].connect().line(&format!("TTL {key}")).unwrap().int() > Some(3000));
-    assert_eq!(read_locally(node, || ask(&mut client, &format!("GET {key}"))), value);
+    assert_eq!(read_locally(node, || last_reply(&mut client, &format!("GET {key}"))), value);
 
-    ask(&mut client, &format!("SELECT 1; SET {key} x PX 1"));
-    eventually("it has expired", || ask(&mut client, &format!("EXISTS {key}")) == ":0");
-    ask(&mut client, &format!("SET {{{key}}}later x"));
+    last_reply(&mut client, &format!("SELECT 1; SET {key} x PX 1"));
+    eventually("it has expired", || last_reply(&mut client, &format!("EXISTS {key}")) == ":0");
+    last_reply(&mut client, &format!("SET {{{key}}}later x"));
     let mut readers = [node, &cluster.nodes[2]].map(|node| (node, node.connect()));
     for (node, reader) in &mut readers {
-        ask(reader, "SELECT 1");
+        last_reply(reader, "SELECT 1");
         await_lease(node, reader, &format!("{{{key}}}later"));
     }
     assert_eq!(
-        readers.map(|(_, mut reader)| ask(&mut reader, &format!("GET {key}")) == value),
+        readers.map(|(_, mut reader)| last_reply(&mut reader, &format!("GET {key}")) == value),
         [false, true]
     );
 }

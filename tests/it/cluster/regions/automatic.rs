@@ -1,6 +1,7 @@
 //! Regions that the cluster makes and dissolves by itself.
 
-use super::{home_of, regions, say};
+use super::{home_of, regions};
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
@@ -45,7 +46,7 @@ mod long {
         add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
         cluster.await_that("it is not dissolved", || !regions(&cluster.nodes[0]).contains_key("bull:mail:"));
         assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
-        assert_eq!(say(&mut client, "CONFIG SET region-auto no"), "+OK");
+        assert_eq!(says(&mut client, "CONFIG SET region-auto no"), "+OK");
         cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
     }
 
@@ -76,7 +77,7 @@ mod long {
             pipeline(&mut client, (0..3000).map(|i| format!("GET app:page:{i}")));
             regions(&cluster.nodes[0]).is_empty()
         });
-        assert_eq!(say(&mut client, "LLEN app:wait"), ":600");
+        assert_eq!(says(&mut client, "LLEN app:wait"), ":600");
     }
 
     /// Each region that came or went made a scan begin again, so a long one might never end.
@@ -89,13 +90,13 @@ mod long {
         };
         pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
         let outdated = scan(&mut client, "0");
-        say(&mut other, "SELECT 1");
+        says(&mut other, "SELECT 1");
         for (client, prefix) in [(&mut client, "scanned:"), (&mut other, "other:")] {
             add_jobs(client, prefix, 600, "x");
             await_region(&cluster, prefix);
         }
         let cursor = scan(&mut client, &outdated);
-        assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+        assert_eq!(says(&mut client, "CONFIG SET region-max-size 1"), "+OK");
         cluster.await_that("the region of the other database stays", || {
             scan(&mut client, &cursor);
             !regions(&cluster.nodes[0]).contains_key("other:")
@@ -109,10 +110,10 @@ mod long {
         let cluster = Cluster::start_with(2, &[AUTO, &["--save", "900 1"]].concat());
         let mut client = cluster.nodes[0].connect();
         add_jobs(&mut client, "jobs:", 100, "x");
-        assert_eq!(say(&mut client, "SAVE"), "+OK");
+        assert_eq!(says(&mut client, "SAVE"), "+OK");
         add_jobs(&mut client, "jobs:", 600, "x");
         await_region(&cluster, "jobs:");
-        assert_eq!(say(&mut client, "CONFIG SET region-max-size 1"), "+OK");
+        assert_eq!(says(&mut client, "CONFIG SET region-max-size 1"), "+OK");
         cluster.await_that("it is not dissolved", || regions(&cluster.nodes[0]).is_empty());
     }
 }

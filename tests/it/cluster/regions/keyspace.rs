@@ -1,6 +1,7 @@
 //! Requests on the whole keyspace while the keys of a region move.
 
-use super::{say, while_keys_move};
+use super::while_keys_move;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, member_with};
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
@@ -29,7 +30,7 @@ fn a_scan_goes_on_while_keys_of_another_database_move() {
     let cluster = Cluster::start(2);
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, (0..300).map(|i| format!("SET key:{i} x")));
-    assert_eq!(say(&mut client, "CLUSTER REGION ADD 0 key:7"), "+OK");
+    assert_eq!(says(&mut client, "CLUSTER REGION ADD 0 key:7"), "+OK");
     let (mut cursor, mut found) = ("0".to_string(), 0);
     for verb in ["ADD", "DEL"].repeat(4) {
         let reply = client.line(&format!("SCAN {cursor} COUNT 100")).expect("a reply");
@@ -37,7 +38,7 @@ fn a_scan_goes_on_while_keys_of_another_database_move() {
         if cursor == "0" {
             break;
         }
-        assert_eq!(say(&mut client, &format!("CLUSTER REGION {verb} 1 key:")), "+OK");
+        assert_eq!(says(&mut client, &format!("CLUSTER REGION {verb} 1 key:")), "+OK");
     }
     assert_eq!((cursor.as_str(), found), ("0", 300));
 }
@@ -52,11 +53,11 @@ mod long {
         const PATIENT: [&str; 2] = ["--cluster-lease-time", "5000"];
         let cluster = Cluster::start_with(3, &PATIENT);
         let witness = member_with(Some(&cluster.nodes[0]), &[PATIENT, ["--witness", "yes"]].concat());
-        cluster.await_that("the witness does not join", || say(&mut witness.connect(), "DBSIZE") == ":0");
+        cluster.await_that("the witness does not join", || says(&mut witness.connect(), "DBSIZE") == ":0");
         let nodes = Vec::from_iter(cluster.nodes.iter().chain([&witness]));
         let flush = |db: usize, client: &mut Client, turn: i64| {
             let (node, select) = (nodes[turn as usize % nodes.len()], format!("SELECT {db}"));
-            say(client, &select);
+            says(client, &select);
             check_flush(client, || {
                 if db == 0 && turn % 3 == 0 {
                     assert_eq!(node.connect_memcached().line("flush_all").expect("a reply"), "OK\r\n");
@@ -79,7 +80,7 @@ mod long {
         let mut client = cluster.nodes[0].connect();
         pipeline(&mut client, (0..30).map(|i| format!("SET app:{i} x")));
         assert_eq!(cluster.nodes[1].connect_memcached().line("flush_all 5").expect("a reply"), "OK\r\n");
-        assert_eq!(say(&mut client, "CLUSTER REGION ADD 0 app:"), "+OK");
-        assert_eq!(say(&mut client, "DBSIZE"), ":0");
+        assert_eq!(says(&mut client, "CLUSTER REGION ADD 0 app:"), "+OK");
+        assert_eq!(says(&mut client, "DBSIZE"), ":0");
     }
 }

@@ -1,7 +1,8 @@
 //! A node returns with a log or a snapshot.
 
 use super::{Away, KEYS, Site, VALUE_BYTES};
-use crate::harness::disk::{Host, LOGGED, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, LOGGED};
 use crate::harness::eventually;
 use crate::scripting::scripts::pipeline;
 use std::fs;

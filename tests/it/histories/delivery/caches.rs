@@ -60,7 +60,7 @@ struct Session<'s> {
 impl<'s> Session<'s> {
     fn open(stage: &'s Stage, node: usize, mode: Mode, rng: &mut Rng) -> Option<Session<'s>> {
         let mut connection = stage.connect(node)?.listening();
-        connection.ask("HELLO 3")?;
+        connection.round_trip("HELLO 3")?;
         let mut target = None;
         let options = match mode {
             Mode::Default => String::new(),
@@ -70,14 +70,14 @@ impl<'s> Session<'s> {
                 let other =
                     if stage.timeline.has_gateways { node } else { (node + rng.usize(1..NODES)) % NODES };
                 let target = target.insert(stage.connect(other)?.listening());
-                let id = target.ask("CLIENT ID")?.int().expect("a number");
-                target.ask("SUBSCRIBE __redis__:invalidate")?;
+                let id = target.round_trip("CLIENT ID")?.int().expect("a number");
+                target.round_trip("SUBSCRIBE __redis__:invalidate")?;
                 connection.depend_on(other);
                 target.depend_on(node);
                 format!("REDIRECT {id}")
             }
         };
-        connection.ask(&format!("CLIENT TRACKING ON {options}"))?;
+        connection.round_trip(&format!("CLIENT TRACKING ON {options}"))?;
         let caches = &mut stage.history().caches;
         caches.push(Cache { node, mode, steps: Vec::new() });
         Some(Session { stage, index: caches.len() - 1, connection, target, held: Held::new() })

@@ -101,7 +101,7 @@ fn consume(stage: &Stage, node: usize, queues: &'static [Queue], rng: &mut Rng) 
         wait.has_hung_up = reply.is_some();
         if wait.has_hung_up {
             // However busy the machine, the node has had a turn to notice once it has answered another client.
-            let _ = stage.connect(node).and_then(|mut other| other.ask("PING"));
+            let _ = stage.connect(node).and_then(|mut other| other.round_trip("PING"));
         }
         wait.ended_us = stage.now_us();
         stage.history().broken_waits.push(wait);

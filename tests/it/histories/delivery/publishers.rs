@@ -98,7 +98,7 @@ fn publish(stage: &Stage, node: usize, rng: &mut Rng) -> Option<()> {
         let requests: Vec<Request> = (0..count).flat_map(|_| draw(stage.number(), rng)).collect();
         if requests[0].shape == Shape::Multi && rng.u8(..8) == 0 {
             // Other publishers abort some of these transactions.
-            connection.ask("WATCH list:0")?;
+            connection.round_trip("WATCH list:0")?;
         }
         let lines: Vec<&String> = requests.iter().flat_map(|request| &request.lines).collect();
         let sent_us = stage.now_us();

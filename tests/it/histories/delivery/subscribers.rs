@@ -55,7 +55,7 @@ fn listen(
     rng: &mut Rng,
 ) -> Option<()> {
     let mut connection = stage.connect(node)?.listening();
-    connection.ask(&format!("HELLO {}", rng.u8(2..=3)))?;
+    connection.round_trip(&format!("HELLO {}", rng.u8(2..=3)))?;
     connection.send(lines)?;
     let index = {
         let subscriptions = &mut stage.history().subscriptions;
@@ -93,7 +93,7 @@ fn listen(
 fn read(stage: &Stage, node: usize, receipts: &Receiver<Receipt>) -> Option<()> {
     let mut connection = stage.connect(node)?;
     for (id, proof) in receipts {
-        let is_seen = connection.ask(&proof)? != Value::NullBulk;
+        let is_seen = connection.round_trip(&proof)? != Value::NullBulk;
         stage.history().reads_on_receipt.push((id, is_seen));
     }
     Some(())

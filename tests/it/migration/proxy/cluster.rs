@@ -6,7 +6,7 @@ use shoal_testkit::server::free_port;
 use super::failover::await_replica_read;
 use super::pubsub::{assert_messages_pass, await_gap, next_message};
 use super::{COMMANDS, assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{eventually, text};
 use crate::migration::import::cluster::redis_cluster;
 

@@ -2,8 +2,9 @@
 
 use super::pubsub::next_message;
 use super::{assert_has, pipeline, proxy, servers, twemproxy, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::{figure, says};
+use crate::harness::disk::figure;
 use crate::harness::text;
 
 #[test]

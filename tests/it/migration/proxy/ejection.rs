@@ -6,8 +6,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{key_at, pipeline, proxy, servers, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 
 const KEYS: usize = 60;

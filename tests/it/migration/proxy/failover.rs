@@ -12,8 +12,9 @@ use shoal_testkit::{Server, TempDir};
 
 use super::pubsub::await_gap;
 use super::{COMMANDS, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::{figure, says};
+use crate::harness::disk::figure;
 use crate::harness::{eventually, eventually_within, text};
 
 /// A primary and its replica, each also on the socket `s`.

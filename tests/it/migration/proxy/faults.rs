@@ -6,8 +6,8 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::{assert_has, key_at, pipeline, proxy, servers, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::says;
 use crate::harness::{eventually, text};
 
 #[test]

@@ -6,7 +6,7 @@ use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{Client, Packet};
 
 use super::{assert_has, assert_same_replies, pipeline, proxy, servers, upstream};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{self, text};
 
 /// Requests whose replies have no versions. A bar stands for a line end.

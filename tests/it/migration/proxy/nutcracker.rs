@@ -7,7 +7,7 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
 use super::{assert_has, pipeline, servers, twemproxy};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{self, text};
 
 const POOL: &str = "a:\n  listen: 127.0.0.1:7001\n  redis: true\n  servers:\n   - 127.0.0.1:7002:1\n";

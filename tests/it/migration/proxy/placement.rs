@@ -8,7 +8,7 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, missing};
 
 use super::{installed, proxy, servers, twemproxy};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 
 const HASHES: &str =
     "fnv1a_64 fnv1_64 fnv1a_32 fnv1_32 one_at_a_time md5 crc16 crc32 crc32a hsieh murmur jenkins";

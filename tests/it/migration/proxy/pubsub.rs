@@ -4,8 +4,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, eventually, text};
 
 /// The text of a subscriber's next message.

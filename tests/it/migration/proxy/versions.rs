@@ -9,7 +9,7 @@ use super::pubsub::next_message;
 use super::{
     COMMANDS, assert_has, assert_same_replies, key_at, pipeline, proxy, servers, twemproxy, upstream,
 };
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::eventually;
 
 /// Commands whose replies have other types in RESP3.

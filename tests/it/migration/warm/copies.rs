@@ -2,11 +2,12 @@
 
 use super::relay::{Mode, Relay};
 use super::{
-    COPY, COPY_ALL, PATIENT, ask, await_sync, check, contents, figure, memcached, node, redis, run,
+    COPY, COPY_ALL, PATIENT, ask_memcached, await_sync, check, contents, figure, memcached, node, redis, run,
     seconds_left, set_upstream, upstream,
 };
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use std::slice::from_ref;
@@ -112,21 +113,21 @@ fn the_reply_to_a_distributed_transaction_waits_for_the_servers() {
 fn a_memcached_gets_items_with_their_flags_and_lifetimes() {
     let old = memcached();
     let node = node("memcached", &[old.memcached_addr()]);
-    assert_eq!(ask(&node, "set early 3 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(&node, "set early 3 0 1|x"), "STORED");
     assert_eq!(figure(&node, "in_sync"), 0.0);
     run(&node, &[COPY, "SET brief x PX 900"]);
     await_sync(from_ref(&node));
-    ask(
+    ask_memcached(
         &node,
         "set n 7 1000 2|41|incr n 1|set gone 0 0 1|x|delete gone|ms YSBi 1 b F2|y|set stale 0 0 1|x|md stale I",
     );
     assert_eq!(
-        ask(&old, "get early n gone brief stale|mg YSBi b v f"),
+        ask_memcached(&old, "get early n gone brief stale|mg YSBi b v f"),
         "VALUE early 3 1|x|VALUE n 7 2|42|END|VA 1 f2|y"
     );
     assert!(matches!(seconds_left(&old, "n"), 900..=1000));
     run(&node, &["RPUSH list a", &format!("SET n {}", "x".repeat(2 << 20))]);
-    assert_eq!(ask(&old, "get n"), "END");
+    assert_eq!(ask_memcached(&old, "get n"), "END");
     assert_eq!([figure(&node, "copies_unfit"), figure(&node, "in_sync")], [2.0, 0.0]);
 }
 

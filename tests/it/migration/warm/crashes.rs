@@ -6,9 +6,11 @@ mod stored;
 
 use super::relay::{Mode, Relay};
 use super::{
-    COPY_ALL, ask, assert_refused, await_sync, check, contents, figure, memcached, redis, run, set_upstream,
+    COPY_ALL, ask_memcached, assert_refused, await_sync, check, contents, figure, memcached, redis, run,
+    set_upstream,
 };
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{eventually, eventually_within, text};
 use crate::scripting::scripts::pipeline;
 use std::net::SocketAddr;
@@ -120,8 +122,8 @@ fn items_of_a_memcached_are_checked_too() {
     await_sync(from_ref(host.server()));
     run(host.server(), &["SAVE", "INCR count", "DEL deleted"]);
     crash(std::slice::from_mut(&mut host));
-    assert_eq!(ask(host.server(), "incr count 1|append deleted 0 0 1|x"), "3|NOT_STORED");
-    assert_eq!(ask(&old, "get count deleted"), "VALUE count 0 1|3|END");
+    assert_eq!(ask_memcached(host.server(), "incr count 1|append deleted 0 0 1|x"), "3|NOT_STORED");
+    assert_eq!(ask_memcached(&old, "get count deleted"), "VALUE count 0 1|3|END");
 }
 
 #[test]
@@ -313,10 +315,10 @@ fn a_suspect_that_a_client_lets_expire_stays_away() {
 #[test]
 fn an_invalidation_sends_no_value_of_a_snapshot() {
     let old = memcached();
-    assert_eq!(ask(&old, "set k 0 0 5|later"), "STORED");
+    assert_eq!(ask_memcached(&old, "set k 0 0 5|later"), "STORED");
     let Some(host) = with_suspects("memcached", old.memcached_addr(), "k saved") else { return };
-    assert_eq!(ask(host.server(), "md k I|md k I"), "HD|HD");
-    assert_eq!(ask(&old, "get k"), "VALUE k 0 5|later|END");
+    assert_eq!(ask_memcached(host.server(), "md k I|md k I"), "HD|HD");
+    assert_eq!(ask_memcached(&old, "get k"), "VALUE k 0 5|later|END");
 }
 
 mod long {

@@ -1,7 +1,7 @@
 //! With only `upstream` set, the old servers lose no data, and their silence gives no wrong result.
 
 use super::relay::{Mode, Relay};
-use super::{PATIENT, ask, assert_refused, check, memcached, redis, run, set_upstream, upstream};
+use super::{PATIENT, ask_memcached, assert_refused, check, memcached, redis, run, set_upstream, upstream};
 use crate::harness::cluster::Cluster;
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
@@ -20,7 +20,7 @@ fn the_old_server_keeps_a_key_that_is_written() {
 fn no_write_builds_on_silence(nodes: &[Server]) {
     let old = memcached();
     let relay = Relay::to(old.memcached_addr());
-    assert_eq!(ask(&old, "set n 0 0 2|41"), "STORED");
+    assert_eq!(ask_memcached(&old, "set n 0 0 2|41"), "STORED");
     set_upstream(&nodes[0], &upstream("memcached", &[relay.addr]));
     relay.set(Mode::Dead);
     run(&nodes[0], &["MSET a 1 b 1 c 1"]);
@@ -37,7 +37,7 @@ fn no_write_builds_on_silence(nodes: &[Server]) {
             "ms n 1 ME|x",
             "md n C7",
         ] {
-            assert!(ask(node, request).starts_with("SERVER_ERROR upstream"), "{request}");
+            assert!(ask_memcached(node, request).starts_with("SERVER_ERROR upstream"), "{request}");
         }
         for requests in [
             "INCR n",
@@ -57,7 +57,7 @@ fn no_write_builds_on_silence(nodes: &[Server]) {
         check(&mut node.connect(), &[("MGET n a", r#"[nil "1"]"#)]);
     }
     relay.set(Mode::Open);
-    eventually("the counter goes on", || ask(&nodes[0], "incr n 1") == "42");
+    eventually("the counter goes on", || ask_memcached(&nodes[0], "incr n 1") == "42");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_deletion_that_a_crash_would_undo_is_made_but_not_acknowledged() {
         harness::node(&["--upstream-timeout", "8000", "--upstream", &upstream("memcached", &[relay.addr])]);
     let keys = "here there item meta binary queued scripted";
     for key in keys.split(' ') {
-        assert_eq!(ask(&old, &format!("set {key} 0 0 1|x")), "STORED");
+        assert_eq!(ask_memcached(&old, &format!("set {key} 0 0 1|x")), "STORED");
     }
     run(&node, &["MGET here item scripted"]);
     relay.set(Mode::Dead);
@@ -88,13 +88,13 @@ fn a_deletion_that_a_crash_would_undo_is_made_but_not_acknowledged() {
         assert_refused(&node, requests, "has missed a deletion");
     }
     for request in ["delete item", "md meta"] {
-        assert!(ask(&node, request).starts_with("SERVER_ERROR"), "{request}");
+        assert!(ask_memcached(&node, request).starts_with("SERVER_ERROR"), "{request}");
     }
     let mut binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it listens");
     let replies = binary.exchange(&Packet::request(4, b"", b"binary", b"").bytes());
     assert!(replies.is_err() || replies.is_ok_and(|all| all.iter().all(|reply| reply.status > 1)));
     check(&mut node.connect(), &[("SET other 1", "+OK"), (&format!("EXISTS {keys}"), ":0")]);
     relay.set(Mode::Open);
-    eventually("the deletions are made up", || ask(&old, &format!("get {keys}")) == "END");
+    eventually("the deletions are made up", || ask_memcached(&old, &format!("get {keys}")) == "END");
     check(&mut node.connect(), &[("DEL other", ":1")]);
 }

@@ -1,16 +1,17 @@
 //! Warm mode with races, and with old servers and nodes that fail.
 
 use super::relay::{Mode, Relay};
-use super::{PATIENT, ask, assert_refused, check, figure, memcached, node, set_upstream, upstream};
+use super::{PATIENT, ask_memcached, assert_refused, check, figure, memcached, node, set_upstream, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, member_with};
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 
 /// An old server with these keys, behind a relay.
 fn old_with(keys: &[&str]) -> (Server, Relay) {
     let old = memcached();
-    keys.iter().for_each(|key| assert_eq!(ask(&old, &format!("set {key} 0 0 3|old")), "STORED"));
+    keys.iter().for_each(|key| assert_eq!(ask_memcached(&old, &format!("set {key} 0 0 3|old")), "STORED"));
     let relay = Relay::to(old.memcached_addr());
     (old, relay)
 }
@@ -20,7 +21,7 @@ fn revive(relay: &Relay, old: &Server, mode: Mode, nodes: &[Server]) {
     relay.set(mode);
     for node in nodes {
         let key = if nodes.len() == 1 { "probe".into() } else { key_at(node, "probe") };
-        assert_eq!(ask(old, &format!("set {key} 0 0 1|x")), "STORED");
+        assert_eq!(ask_memcached(old, &format!("set {key} 0 0 1|x")), "STORED");
         eventually("the server is read again", || says(&mut node.connect(), &format!("GET {key}")) != "nil");
     }
 }
@@ -52,8 +53,10 @@ fn a_failing_server_costs_only_its_own_keys() {
         let node = harness::node(&["--upstream-timeout", "100", "--upstream-distribution", "all"]);
         set_upstream(&node, &upstream("memcached", &[relay.addr, good.memcached_addr()]));
         relay.set(mode);
-        eventually("the other server is read", || ask(&node, "get bad good") == "VALUE good 0 3|old|END");
-        assert_eq!(ask(&node, "set bad 0 0 1|x|get bad none"), "STORED|VALUE bad 0 1|x|END");
+        eventually("the other server is read", || {
+            ask_memcached(&node, "get bad good") == "VALUE good 0 3|old|END"
+        });
+        assert_eq!(ask_memcached(&node, "set bad 0 0 1|x|get bad none"), "STORED|VALUE bad 0 1|x|END");
         assert!(figure(&node, "fetch_errors") >= 2.0);
     }
 }
@@ -73,7 +76,7 @@ fn a_removal_that_fails_outlasts_eviction_and_expiry_and_is_made_up() {
     check(&mut client, &[("MGET deleted expired evicted", "[nil nil nil]")]);
     eventually("they are pending", || figure(&node, "removals_pending") == 3.0);
     relay.set(Mode::Open);
-    eventually("they are made up", || ask(&old, "get deleted expired evicted") == "END");
+    eventually("they are made up", || ask_memcached(&old, "get deleted expired evicted") == "END");
     eventually("they are forgotten", || figure(&node, "removals_pending") == 0.0);
 }
 
@@ -91,13 +94,13 @@ fn a_server_that_misses_too_much_is_abandoned() {
         eventually("it is abandoned", || figure(&node, "servers_abandoned") == 1.0);
         eventually("nothing else is remembered", || figure(&node, "removals_pending") == 0.0);
         relay.set(Mode::Open);
-        assert_eq!(ask(&good, "set {a}good 0 0 1|x"), "STORED");
+        assert_eq!(ask_memcached(&good, "set {a}good 0 0 1|x"), "STORED");
         eventually("the other server is read", || says(&mut client, "GET {a}good") != "nil");
         eventually("it is reached again", || {
             says(&mut client, "SET probe x") == "+OK" && relay.count("delete probe") > 0
         });
         check(&mut client, &[("MGET {a}0 {a}untouched", "[nil nil]")]);
-        assert_eq!(ask(&bad, "mg {a}untouched"), "HD");
+        assert_eq!(ask_memcached(&bad, "mg {a}untouched"), "HD");
     }
 }
 
@@ -163,10 +166,10 @@ mod long {
             says(&mut cluster.nodes[0].connect(), &exists).starts_with(':')
         });
         check(&mut client, &[(&exists, ":0")]);
-        assert_eq!(ask(&old, "mg k0|mg k59"), "HD|HD");
+        assert_eq!(ask_memcached(&old, "mg k0|mg k59"), "HD|HD");
         relay.set(Mode::Open);
         eventually("the new primaries remove them", || {
-            ask(&old, &format!("get {}", keys.join(" "))) == "END"
+            ask_memcached(&old, &format!("get {}", keys.join(" "))) == "END"
         });
     }
 }

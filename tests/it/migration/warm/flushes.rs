@@ -2,8 +2,8 @@
 
 use super::relay::{Mode, Relay};
 use super::{COPY, PATIENT, await_sync, check, figure, node, redis, run, set_upstream, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::disk::says;
 use crate::harness::eventually;
 
 /// Shoal once scanned such a server, and deleted its keys one by one.

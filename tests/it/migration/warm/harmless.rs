@@ -2,11 +2,12 @@
 
 use super::relay::{Mode, Relay};
 use super::{
-    PATIENT, ask, assert_refused, await_sync, check, figure, memcached, node, redis, run, set_upstream,
-    upstream,
+    PATIENT, ask_memcached, assert_refused, await_sync, check, figure, memcached, node, redis, run,
+    set_upstream, upstream,
 };
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{self, Packet};
@@ -30,13 +31,13 @@ fn what_cannot_be_fetched_stays(nodes: &[Server], old: &Server) {
             assert_refused(node, requests, "its server refuses that");
         }
         for request in ["incr n 1", "add n 0 0 1|x", "delete n", "get n", "mg n v", "ma n"] {
-            let reply = ask(node, &format!("{request}|delete n noreply|get none"));
+            let reply = ask_memcached(node, &format!("{request}|delete n noreply|get none"));
             assert_eq!(
                 reply,
                 "SERVER_ERROR upstream: the key cannot be fetched, as its server refuses that|END"
             );
         }
-        assert_eq!(ask(node, "get none n nothing"), "END");
+        assert_eq!(ask_memcached(node, "get none n nothing"), "END");
         let mut binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it listens");
         let replies = binary.exchange(&Packet::request(4, b"", b"n", b"").bytes()).expect("a reply");
         assert!(replies[0].value.starts_with(b"upstream: "));
@@ -52,7 +53,7 @@ fn what_cannot_be_fetched_stays(nodes: &[Server], old: &Server) {
 
 fn the_servers_take_over_only_with_all_writes(nodes: &[Server], old: &Server) {
     let (node, follow) = (&nodes[0], format!("REPLICAOF 127.0.0.1 {}", old.resp_addr().port()));
-    assert_eq!(ask(node, "set item 4 0 1|x"), "STORED");
+    assert_eq!(ask_memcached(node, "set item 4 0 1|x"), "STORED");
     for node in nodes {
         assert_refused(node, &follow, "lack writes");
         assert_refused(node, "CONFIG SET upstream-mode proxy", "lack writes");
@@ -70,7 +71,7 @@ fn the_servers_take_over_only_with_all_writes(nodes: &[Server], old: &Server) {
     run(node, &["CONFIG SET upstream-writes copy"]);
     await_sync(nodes);
     run(node, &["CONFIG SET upstream-mode proxy", "DEL jobs", "INCR n", "CONFIG SET upstream-mode warm"]);
-    assert_eq!(ask(node, "get item jobs n"), "VALUE item 4 1|x|VALUE n 0 1|6|END");
+    assert_eq!(ask_memcached(node, "get item jobs n"), "VALUE item 4 1|x|VALUE n 0 1|6|END");
     run(old, &["CONFIG SET repl-diskless-sync-delay 0"]);
     run(node, &["INCR n", &follow]);
     eventually("it follows", || {
@@ -99,7 +100,7 @@ fn a_full_node_leaves_the_keys_upstream() {
     run(&old, &["RPUSH jobs a", "SET item x"]);
     run(&node, &["CONFIG SET maxmemory-policy noeviction maxmemory 1", "LPOP none"]);
     assert_refused(&node, "LPOP jobs", "OOM upstream");
-    assert!(ask(&node, "set item 0 0 1|y").starts_with("SERVER_ERROR"));
+    assert!(ask_memcached(&node, "set item 0 0 1|y").starts_with("SERVER_ERROR"));
     check(&mut old.connect(), &[("EXISTS jobs item", ":2")]);
 }
 

@@ -2,8 +2,8 @@
 
 use super::relay::{Mode, Relay};
 use super::{COPY, PATIENT, arrived, assert_refused, check, evict, node, redis, run, set_upstream, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, text};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;

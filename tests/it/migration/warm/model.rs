@@ -6,8 +6,8 @@
 
 use super::relay::{Mode, Relay};
 use super::{await_sync, contents, evict, figure, redis, run};
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;

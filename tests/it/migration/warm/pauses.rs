@@ -1,8 +1,8 @@
 //! What is written after the end of warm mode, if that begins again.
 
 use super::{COPY, PATIENT, check, evict, figure, node, redis, run, set_upstream, upstream};
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::harness::{self, eventually};
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::{PATIENT, redis, run, set_upstream, upstream};
 use crate::harness;
+use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
-use crate::harness::disk::says;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
 use std::thread;

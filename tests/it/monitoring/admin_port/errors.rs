@@ -100,7 +100,7 @@ fn malformed_requests_and_refused_transactions_count() {
     let requests = format!("nonsense\r\nincr a b noreply\r\nset a 0 0 3000 noreply\r\n{}", "x".repeat(3000));
     assert_eq!(node.connect_memcached().line(&requests).expect("a reply"), "ERROR\r\n");
     let port = open_port(&node);
-    assert_eq!(Site::connect(port).ask("POST session").status, 400);
+    assert_eq!(Site::connect(port).request("POST session").status, 400);
     assert_errors(&http, &[("ERR", 4)]);
 
     let mut client = node.connect();

@@ -6,13 +6,14 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-use super::{PATIENT, ask, field, pairs, say};
+use super::{PATIENT, field, pairs};
+use crate::harness::asking::{node_text, reply_to};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::{self, eventually, text};
 
 /// The map in the reply to HOTKEYS GET.
 fn results(node: &Server) -> Value {
-    ask(&mut node.connect(), "HOTKEYS GET").items()[0].clone()
+    reply_to(&mut node.connect(), "HOTKEYS GET").items()[0].clone()
 }
 
 fn ranking(results: &Value, name: &str) -> Vec<(String, i64)> {
@@ -66,9 +67,9 @@ fn the_replies_are_those_of_redis_8() {
 #[test]
 fn a_session_ends_after_its_duration() {
     let node = harness::node(&[]);
-    assert_eq!(say(&node, "HOTKEYS START METRICS 1 NET DURATION 1"), "OK");
-    eventually("it has ended", || say(&node, "INFO hotkeys").contains("hotkeys-tracking-active:0"));
-    say(&node, "GET late");
+    assert_eq!(node_text(&node, "HOTKEYS START METRICS 1 NET DURATION 1"), "OK");
+    eventually("it has ended", || node_text(&node, "INFO hotkeys").contains("hotkeys-tracking-active:0"));
+    node_text(&node, "GET late");
     let results = results(&node);
     assert!(field(&results, "collection-duration-ms").int() >= Some(1000), "{results}");
     assert_eq!(ranking(&results, "by-net-bytes"), []);
@@ -79,19 +80,19 @@ fn a_session_counts_each_request_of_all_nodes_once() {
     let mut cluster = Cluster::start_with(3, &PATIENT);
     let nodes = &cluster.nodes;
     let [a, b, c, d] = [(0, "a"), (1, "b"), (2, "c"), (2, "d")].map(|(at, name)| key_at(&nodes[at], name));
-    assert_eq!(say(&nodes[0], "HOTKEYS START METRICS 2 CPU NET"), "OK");
+    assert_eq!(node_text(&nodes[0], "HOTKEYS START METRICS 2 CPU NET"), "OK");
     assert_eq!(
-        say(&nodes[1], "HOTKEYS START METRICS 1 CPU"),
+        node_text(&nodes[1], "HOTKEYS START METRICS 1 CPU"),
         "ERR hotkey tracking session already in progress"
     );
-    assert!(say(&nodes[2], "HOTKEYS RESET").ends_with("stop tracking first"));
+    assert!(node_text(&nodes[2], "HOTKEYS RESET").ends_with("stop tracking first"));
     // A single node shows what the requests cost.
     let alone = harness::node(&[]);
-    assert_eq!(say(&alone, "HOTKEYS START METRICS 2 CPU NET"), "OK");
+    assert_eq!(node_text(&alone, "HOTKEYS START METRICS 2 CPU NET"), "OK");
     for node in nodes.iter().chain([&alone; 3]) {
         let mut client = node.connect();
         let lines = format!("SET {a} text|GET {a}|MGET {a} {b}|MULTI|SET {a} 1|SET {b} 2|EXEC|DEL {a} {b}");
-        lines.split('|').for_each(|line| assert!(!ask(&mut client, line).is_error()));
+        lines.split('|').for_each(|line| assert!(!reply_to(&mut client, line).is_error()));
         let mut memcached = node.connect_memcached();
         for request in [format!("get {c} {b}\r\n"), format!("delete {c}\r\n"), "mg aGk= b v\r\n".into()] {
             memcached.exchange(request.as_bytes()).expect("a reply");
@@ -99,7 +100,7 @@ fn a_session_counts_each_request_of_all_nodes_once() {
         let mut binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it runs");
         binary.exchange(&Packet::request(0, &[], d.as_bytes(), &[]).bytes()).expect("a reply");
     }
-    assert_eq!(say(&nodes[1], "HOTKEYS STOP"), "OK");
+    assert_eq!(node_text(&nodes[1], "HOTKEYS STOP"), "OK");
     let (found, expected) = (results(&nodes[2]), ranking(&results(&alone), "by-net-bytes"));
     assert_eq!(field(&found, "tracking-active").int(), Some(0));
     let by_net = BTreeMap::from_iter(ranking(&found, "by-net-bytes"));
@@ -108,8 +109,8 @@ fn a_session_counts_each_request_of_all_nodes_once() {
     assert_eq!(ranking(&found, "by-cpu-time-us").len(), 5, "{found}");
 
     let slot = shoal::state::keyspace::partition::slot(c.as_bytes());
-    assert_eq!(say(&nodes[0], &format!("HOTKEYS START METRICS 1 NET SLOTS 1 {slot}")), "OK");
-    say(&nodes[1], &format!("MGET {a} {c}"));
+    assert_eq!(node_text(&nodes[0], &format!("HOTKEYS START METRICS 1 NET SLOTS 1 {slot}")), "OK");
+    node_text(&nodes[1], &format!("MGET {a} {c}"));
     let dead = cluster.nodes.pop().expect("three").resp_addr().to_string();
     let found = results(&cluster.nodes[0]);
     assert_eq!(

@@ -2,7 +2,8 @@
 
 use shoal_testkit::Server;
 
-use super::{PATIENT, ask, say};
+use super::PATIENT;
+use crate::harness::asking::{node_text, reply_to};
 use crate::harness::cluster::{Cluster, member_with};
 use crate::harness::text;
 
@@ -20,8 +21,9 @@ mod long {
             cluster.nodes.push(in_zone(Some(&cluster.nodes[0]), zone));
         }
         cluster.settle(4);
-        let critical =
-            |node: &Server, count| say(node, "INFO cluster").contains(&format!("zones_critical:{count}\r"));
+        let critical = |node: &Server, count| {
+            node_text(node, "INFO cluster").contains(&format!("zones_critical:{count}\r"))
+        };
         let warning = "would stop the cluster, as the voters elsewhere are no majority";
         cluster.await_that("one zone has most voters, and the other half of the hint holders", || {
             critical(&cluster.nodes[0], 2)
@@ -29,19 +31,24 @@ mod long {
                 && cluster.logs().contains(warning)
         });
         let mut client = cluster.nodes[0].connect();
-        (0..100).for_each(|at| assert_eq!(text(&ask(&mut client, &format!("SET k{at} {at}"))), "OK"));
+        (0..100).for_each(|at| assert_eq!(text(&reply_to(&mut client, &format!("SET k{at} {at}"))), "OK"));
 
-        assert_eq!(say(&cluster.nodes[3], "CONFIG SET availability-zone c"), "OK");
+        assert_eq!(node_text(&cluster.nodes[3], "CONFIG SET availability-zone c"), "OK");
         cluster.await_that("no zone is critical", || cluster.nodes.iter().all(|node| critical(node, 0)));
         cluster.settle(4);
         // The voters of before are needed until the change is committed, as it is before any later one.
-        assert_eq!(say(&cluster.nodes[2], "CONFIG SET lfu-log-factor 9"), "OK");
+        assert_eq!(node_text(&cluster.nodes[2], "CONFIG SET lfu-log-factor 9"), "OK");
         cluster.nodes.drain(..2).for_each(drop);
         let mut client = cluster.nodes[0].connect();
         // The successors waited for the hint holders of the zone, as if these had been a majority.
         for at in 0..100 {
-            assert_eq!(text(&ask(&mut client, &format!("GET k{at}"))), at.to_string(), "{}", cluster.logs());
+            assert_eq!(
+                text(&reply_to(&mut client, &format!("GET k{at}"))),
+                at.to_string(),
+                "{}",
+                cluster.logs()
+            );
         }
-        assert_eq!(text(&ask(&mut client, "SET after 1")), "OK");
+        assert_eq!(text(&reply_to(&mut client, "SET after 1")), "OK");
     }
 }

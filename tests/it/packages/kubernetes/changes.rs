@@ -24,7 +24,7 @@ use crate::security::tls::{self, Authority};
 const COUNTERS: usize = 50;
 
 /// The reply to a request, however long a busy machine takes.
-fn ask(client: &mut Client, request: &str) -> shoal_testkit::Value {
+fn await_reply(client: &mut Client, request: &str) -> shoal_testkit::Value {
     client.send(&request.split(' ').collect::<Vec<_>>()).expect(request);
     client.recv_within(SETTLES).expect(request).expect(request)
 }
@@ -32,7 +32,7 @@ fn ask(client: &mut Client, request: &str) -> shoal_testkit::Value {
 fn log_in(addr: SocketAddr, password: &str) -> Client {
     let mut client = Client::connect(addr).expect("a connection");
     for request in [&format!("AUTH {password}"), "SELECT 1"] {
-        assert_eq!(text(&ask(&mut client, request)), "OK", "{request}");
+        assert_eq!(text(&await_reply(&mut client, request)), "OK", "{request}");
     }
     client
 }
@@ -51,7 +51,7 @@ impl Load {
                 round += 1;
                 let mut client = log_in(addr, password);
                 for counter in 0..COUNTERS {
-                    let reply = ask(&mut client, &format!("INCR {ordinal}:{counter}"));
+                    let reply = await_reply(&mut client, &format!("INCR {ordinal}:{counter}"));
                     assert_eq!(reply.int(), Some(round), "at pod {ordinal}: {reply}");
                 }
                 if stopped.recv_timeout(Duration::from_millis(100)) != Err(RecvTimeoutError::Timeout) {
@@ -191,10 +191,10 @@ impl Release {
     fn await_members(&self, count: usize) {
         let mut client = self.connect(0);
         for field in ["cluster_known_nodes", "cluster_size"] {
-            await_text(&format!("{field}:{count}"), || text(&ask(&mut client, "CLUSTER INFO")));
+            await_text(&format!("{field}:{count}"), || text(&await_reply(&mut client, "CLUSTER INFO")));
         }
         for part in ["zone-2", "left to do: nothing"] {
-            await_text(part, || text(&ask(&mut client, "CLUSTER STATUS")));
+            await_text(part, || text(&await_reply(&mut client, "CLUSTER STATUS")));
         }
     }
 
@@ -211,7 +211,9 @@ impl Release {
     }
 
     fn ids(&self) -> Vec<String> {
-        (0..self.pods.count()).map(|ordinal| text(&ask(&mut self.connect(ordinal), "CLUSTER MYID"))).collect()
+        (0..self.pods.count())
+            .map(|ordinal| text(&await_reply(&mut self.connect(ordinal), "CLUSTER MYID")))
+            .collect()
     }
 }
 
@@ -239,8 +241,8 @@ fn a_cluster_gets_a_new_password_secret_certificate_and_quota_and_grows_and_shri
     for ordinal in 0..5 {
         release.assert_certificate(ordinal);
         let mut client = release.connect(ordinal);
-        assert!(ask(&mut client, "CONFIG GET cache").to_string().contains("maxmemory=64mb"));
-        assert!(ask(&mut client, "AUTH old").is_error());
+        assert!(await_reply(&mut client, "CONFIG GET cache").to_string().contains("maxmemory=64mb"));
+        assert!(await_reply(&mut client, "AUTH old").is_error());
     }
     release.resize(3);
 

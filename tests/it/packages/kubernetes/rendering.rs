@@ -6,7 +6,7 @@ use serde_json::json;
 use yaml_rust2::YamlLoader;
 
 use super::helm::{Helm, everything, list, named, word};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{self, text};
 use crate::packages::ROOT;
 

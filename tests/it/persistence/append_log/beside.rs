@@ -1,6 +1,7 @@
 //! A log beside other files: which one a node starts from, and that it gives up none of them unasked.
 
-use crate::harness::disk::{Host, await_rewrite, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, await_rewrite};
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::encode;

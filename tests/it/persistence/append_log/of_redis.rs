@@ -1,7 +1,8 @@
 //! The append-only files of Redis and Valkey.
 
 use super::{contents, write};
-use crate::harness::disk::{Host, figure, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, figure};
 use crate::harness::eventually;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

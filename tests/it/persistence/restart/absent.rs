@@ -1,7 +1,8 @@
 //! Keys that only an absent node has wait for it or for the operator, unless all keys may be evicted.
 
 use super::{ALWAYS, KEYS, Three};
-use crate::harness::disk::{Host, says};
+use crate::harness::asking::says;
+use crate::harness::disk::Host;
 use shoal_testkit::TempDir;
 use std::fs;
 

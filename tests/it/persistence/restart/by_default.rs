@@ -2,7 +2,8 @@
 
 use super::{KEYS, Three};
 use crate::cluster::gateways::gateway_of;
-use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, figure, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted, figure};
 use crate::harness::{eventually, node, patiently};
 use crate::scripting::scripts::pipeline;
 use std::fs;

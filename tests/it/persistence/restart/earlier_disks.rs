@@ -1,8 +1,9 @@
 //! Members that start from disks of different moments, as from snapshots of their volumes, end up with one map.
 
 use super::{ALWAYS, KEYS, Three};
+use crate::harness::asking::says;
 use crate::harness::cluster::signal;
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::{self, eventually};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::TempDir;

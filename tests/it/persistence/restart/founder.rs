@@ -2,8 +2,9 @@
 
 use super::{ALWAYS, KEYS, Three};
 use crate::cluster::gateways::{gateway_of, log};
+use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, signal};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::{eventually_within, patiently};
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 

@@ -1,8 +1,9 @@
 //! A member that loads its files forwards its clients' requests meanwhile.
 
 use super::{KEYS, Three};
+use crate::harness::asking::says;
 use crate::harness::aspnet::{self, Site};
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::{eventually, eventually_within, patiently};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::memcache_binary::{self, Packet};

@@ -1,7 +1,8 @@
 //! A member whose metadata is missing or damaged never serves alone, unless its operator wants that.
 
 use super::{ALWAYS, KEYS, Three};
-use crate::harness::disk::{Host, says};
+use crate::harness::asking::says;
+use crate::harness::disk::Host;
 use crate::harness::{eventually, patiently};
 use shoal_testkit::TempDir;
 use std::fs;

@@ -1,7 +1,8 @@
 //! What was saved stays saved, and what was deleted stays deleted, while partitions move and nodes come and go.
 
 use super::{ALWAYS, KEYS, Three};
-use crate::harness::disk::{Host, figure, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, figure};
 use crate::harness::{eventually, text};
 use crate::scripting::scripts::pipeline;
 use std::fs;

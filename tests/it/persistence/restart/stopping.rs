@@ -1,8 +1,8 @@
 //! A node that stops does not take the last copy of anything with it, or says so.
 
 use super::{KEYS, Three};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, signal};
-use crate::harness::disk::says;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

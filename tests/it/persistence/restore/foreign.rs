@@ -1,8 +1,7 @@
 //! Files, logs and streams of Redis 8.8 and Valkey 9.1, with their newest commands and with values that Shoal cannot hold.
 
 use super::{assert_restore, directory, figure, log, started_in};
-use crate::harness::asking::ask_node;
-use crate::harness::disk::says;
+use crate::harness::asking::{ask_node, says};
 use crate::harness::{self, eventually, node};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

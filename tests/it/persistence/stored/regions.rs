@@ -1,7 +1,8 @@
 //! The files of nodes whose keys have moved. With `SHOAL_WRITE_SAMPLE` set, each test first writes its samples.
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, serves, slots};
-use crate::harness::disk::{Host, LOGGED, await_rewrite, says};
+use crate::harness::disk::{Host, LOGGED, await_rewrite};
 use crate::scripting::scripts::pipeline;
 use shoal::state::keyspace::partition::partition_of;
 use std::fs;

@@ -4,7 +4,8 @@
 //! was then forgotten, and the log cut after a record. The expected counts follow from the votes and decisions before the cut.
 
 use super::regions::{await_that, gzip, sample};
-use crate::harness::disk::{Host, LOGGED, says};
+use crate::harness::asking::says;
+use crate::harness::disk::{Host, LOGGED};
 use std::collections::BTreeMap;
 
 /// Opens the samples of this `name`, in which each pair of keys has so many `committed` transactions.

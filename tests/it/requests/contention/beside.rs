@@ -6,7 +6,7 @@ use shoal_testkit::Server;
 
 use super::load::{CLIENTS, Kind, Load};
 use super::{heated, order, three};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::text;
 
 #[test]

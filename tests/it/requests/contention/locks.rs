@@ -4,8 +4,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{exchange, order, three, total};
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
-use crate::harness::disk::says;
 use crate::scripting::scripts::pipeline;
 
 pub(super) const NEVER_BUSY: [&str; 2] = ["--busy-reply-threshold", "0"];

@@ -3,8 +3,8 @@
 use super::load::Load;
 use super::{heated, order, three, total};
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, holders, key_at};
-use crate::harness::disk::says;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;

@@ -12,8 +12,8 @@ use super::load::CLIENTS;
 use super::locks::far_keys;
 use super::{exchange, three};
 use crate::commands::keyspace::info;
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal, slots};
-use crate::harness::disk::says;
 use crate::harness::{patiently, text};
 
 /// Clients that all repeat one transaction.

@@ -2,7 +2,7 @@
 
 use super::locks::far_keys;
 use super::{order, three};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::scripting::scripts::pipeline;
 
 /// For the sake of its script, each transaction ran on a copy of the key, and was the first reader of that.

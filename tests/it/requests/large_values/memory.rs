@@ -1,6 +1,6 @@
 //! A node whose memory is mostly one value saves and loads it, and refuses what would need a second copy.
 
-use super::{PATIENCE, ask, call, digest, fill, noise, reply};
+use super::{PATIENCE, call, call_line, digest, fill, noise, reply};
 use crate::harness::{eventually_within, node, raw, text};
 use crate::limits::capped;
 use shoal_testkit::resp::Client;
@@ -21,7 +21,7 @@ fn start(dir: &Path, more: &[&str]) -> (Server, Client) {
 
 fn await_info(client: &mut Client, lines: &[&str]) {
     eventually_within(PATIENCE, lines[0], || {
-        let info = text(&ask(client, "INFO persistence"));
+        let info = text(&call_line(client, "INFO persistence"));
         lines.iter().all(|line| info.contains(line))
     });
 }
@@ -48,14 +48,14 @@ fn survives_all_snapshots(kind: &str, count: usize, write: &str) {
     await_info(&mut client, &["\nloading:0"]);
     fill(&mut client, "big", kind, count, &noise(60_000));
     let expected = digest(&mut client, "big");
-    assert_eq!(text(&ask(&mut client, "SAVE")), "OK");
+    assert_eq!(text(&call_line(&mut client, "SAVE")), "OK");
     drop(roomy);
 
     let (server, mut client) = start(dir.path(), &[]);
-    assert_refused(&ask(&mut client, "DUMP big"));
-    assert!(text(&ask(&mut client, "DEBUG OBJECT big")).contains("serializedlength:1"));
-    assert!(!ask(&mut client, "BGSAVE").is_error());
-    assert!(!ask(&mut client, write).is_error());
+    assert_refused(&call_line(&mut client, "DUMP big"));
+    assert!(text(&call_line(&mut client, "DEBUG OBJECT big")).contains("serializedlength:1"));
+    assert!(!call_line(&mut client, "BGSAVE").is_error());
+    assert!(!call_line(&mut client, write).is_error());
     await_info(&mut client, &["rdb_bgsave_in_progress:0", "rdb_saves:1"]);
     drop(server);
 
@@ -67,7 +67,7 @@ fn survives_all_snapshots(kind: &str, count: usize, write: &str) {
     drop(server);
 
     let (server, mut client) = start(dir.path(), &[]);
-    assert_eq!(text(&ask(&mut client, "CONFIG SET appendonly yes")), "OK");
+    assert_eq!(text(&call_line(&mut client, "CONFIG SET appendonly yes")), "OK");
     await_info(&mut client, &["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "aof_rewrites:1"]);
     drop(server);
 
@@ -89,10 +89,10 @@ fn a_snapshot_fails_if_a_write_can_neither_wait_for_it_nor_copy_its_value() {
     // The first write does not name its key. The second waits for a while.
     for write in ["EVAL return(redis.call('HDEL','big','1')) 0", "HDEL big 2"] {
         let (mut unread, _) = begin_sync(&server, "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n");
-        assert_eq!(ask(&mut client, write).int(), Some(1));
+        assert_eq!(call_line(&mut client, write).int(), Some(1));
         assert!(std::io::copy(&mut unread, &mut std::io::sink()).unwrap() < 80 << 20);
     }
-    eventually_within(PATIENCE, "a later snapshot succeeds", || !ask(&mut client, "SAVE").is_error());
+    eventually_within(PATIENCE, "a later snapshot succeeds", || !call_line(&mut client, "SAVE").is_error());
 }
 
 /// A compressed string of about `megabytes`.
@@ -151,7 +151,9 @@ mod long {
         std::thread::sleep(std::time::Duration::from_secs(9));
         let all = 1800 * 60_000;
         assert_eq!(std::io::copy(&mut unread.take(all), &mut std::io::sink()).unwrap(), all);
-        eventually_within(PATIENCE, "the write runs", || ask(&mut client, "HLEN big").int() == Some(1799));
+        eventually_within(PATIENCE, "the write runs", || {
+            call_line(&mut client, "HLEN big").int() == Some(1799)
+        });
     }
 
     #[test]
@@ -160,11 +162,11 @@ mod long {
         let (_server, mut client) = start(dir.path(), &[]);
         fill(&mut client, "big", "list", 100, &noise(60_000));
         let migrate = format!("MIGRATE 127.0.0.1 {}  0 60000 REPLACE KEYS", target.resp_addr().port());
-        assert_refused(&ask(&mut client, &(migrate.clone() + &" big".repeat(60))));
+        assert_refused(&call_line(&mut client, &(migrate.clone() + &" big".repeat(60))));
         client.send_raw(format!("MULTI\r\n{}", "DUMP big\r\n".repeat(60)).as_bytes()).unwrap();
         (0..61).for_each(|_| assert!(!reply(&mut client).is_error()));
-        assert_refused(&ask(&mut client, "EXEC").items()[59]);
-        assert_eq!(text(&ask(&mut client, &(migrate + " big"))), "OK");
-        assert_eq!(ask(&mut target.connect(), "LLEN big").int(), Some(100));
+        assert_refused(&call_line(&mut client, "EXEC").items()[59]);
+        assert_eq!(text(&call_line(&mut client, &(migrate + " big"))), "OK");
+        assert_eq!(call_line(&mut target.connect(), "LLEN big").int(), Some(100));
     }
 }

@@ -12,7 +12,8 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 
 use super::{field, log, until};
-use crate::harness::{self, disk::says};
+use crate::harness;
+use crate::harness::asking::says;
 use crate::security::tls::Authority;
 
 /// Mounts files as Kubernetes mounts a Secret: in a new directory, to which one link is turned.

@@ -1,8 +1,8 @@
 //! A node that has missed a change of users lets nobody reach keys by the old ones.
 
 mod long {
+    use crate::harness::asking::says;
     use crate::harness::cluster::{Cluster, key_at, signal};
-    use crate::harness::disk::says;
     use crate::harness::raw;
     use crate::security::rotations::until;
     use shoal_testkit::Server;

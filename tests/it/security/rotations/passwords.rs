@@ -9,7 +9,8 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{SECRET, Site, block, field, log, log_in, until};
-use crate::harness::{self, disk::says};
+use crate::harness;
+use crate::harness::asking::says;
 
 const OTHERS: &str = "Passwords for other servers";
 const ADVICE: &str = "the upstream-auth of cache 'pages' is missing";

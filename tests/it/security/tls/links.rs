@@ -1,8 +1,8 @@
 //! Nodes that serve only TLS encrypt their links unasked, with whatever files they have for their clients.
 
 use super::{Authority, connect, tunnel};
+use crate::harness::asking::says;
 use crate::harness::cluster::{self, Cluster};
-use crate::harness::disk::says;
 use crate::harness::{self, BINARY, eventually};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};

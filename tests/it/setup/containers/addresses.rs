@@ -5,8 +5,8 @@ use std::net::{Ipv6Addr, TcpListener};
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::free_port;
 
+use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::disk::says;
 use crate::harness::{self, text};
 use crate::security::tls::{Authority, tunnel};
 

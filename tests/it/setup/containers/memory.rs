@@ -7,7 +7,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
 use shoal_testkit::{Server, TempDir};
 
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{self, BINARY, eventually, text};
 
 const WARNING: &str = "maxmemory does not fit";

@@ -22,17 +22,18 @@ mod long {
             &[("shoal.conf", &conf), ("users.acl", &users)],
         );
         site.all_say("ACL SETUSER default resetpass >new", "OK");
-        assert_eq!(site.ask(0, "ACL DELUSER leaver"), ":1");
-        let before = ["CONFIG GET cache upstream*", "ACL LIST"].map(|line| (line, site.ask(0, line)));
+        assert_eq!(site.reply_or_error(0, "ACL DELUSER leaver"), ":1");
+        let before =
+            ["CONFIG GET cache upstream*", "ACL LIST"].map(|line| (line, site.reply_or_error(0, line)));
         site.write(2, "users.acl", "# generated\n");
-        assert!(site.ask(2, "ACL LOAD").contains("has no users"));
+        assert!(site.reply_or_error(2, "ACL LOAD").contains("has no users"));
         let cut = (conf.trim_end_matches(['0', '\n']), users.trim_end_matches("ret ~* +@all\n"));
         for ((conf, users), warnings) in [(cut, 1), (("", ""), 1), ((&conf, &users), 0)] {
             site.write(2, "shoal.conf", conf);
             site.write(2, "users.acl", users);
             site.restart(2);
             site.await_that(
-                || site.ask(0, "CLUSTER STATUS"),
+                || site.reply_or_error(0, "CLUSTER STATUS"),
                 |seen| {
                     seen.matches("it is held until").count() == warnings && seen.contains("of 3 copies each")
                 },
@@ -53,7 +54,10 @@ mod long {
         site.all_say("CLUSTER STATUS", "user app, db of cache s: it is held");
         site.all_say("INFO cluster", "cluster_files_disagree:1");
         site.all_say("AUTH app word", "OK");
-        assert_eq!([site.ask(1, "ACL DELUSER app"), site.ask(1, "CACHE DROP s")], [":1", "+OK"]);
+        assert_eq!(
+            [site.reply_or_error(1, "ACL DELUSER app"), site.reply_or_error(1, "CACHE DROP s")],
+            [":1", "+OK"]
+        );
         site.all_say("INFO cluster", "cluster_files_disagree:0");
     }
 
@@ -71,8 +75,8 @@ mod long {
             format!("{ADMIN}lfu-log-factor 77\n{}\n{last}", others.join("\n"))
         };
         let mut site = Site::start(&["--cluster-secret", "s"], &[("shoal.conf", &ending_with(lines[0].0))]);
-        let before =
-            ["CONFIG GET cache proto-max-bulk-len", "ACL LIST"].map(|line| (line, site.ask(0, line)));
+        let before = ["CONFIG GET cache proto-max-bulk-len", "ACL LIST"]
+            .map(|line| (line, site.reply_or_error(0, line)));
         for (line, lost, item) in lines {
             site.write(2, "shoal.conf", ending_with(line).strip_suffix(lost).unwrap());
             site.restart(2);

@@ -94,7 +94,10 @@ impl Model {
         let (site, at) = (&self.site, self.rng.usize(..3));
         for (nth, knob) in KNOBS.iter().enumerate() {
             if let Some(value) = knob.values.get(self.rng.usize(..6)) {
-                site.await_that(|| site.ask(at, &knob.command.replace("{}", value)), |seen| seen == "+OK");
+                site.await_that(
+                    || site.reply_or_error(at, &knob.command.replace("{}", value)),
+                    |seen| seen == "+OK",
+                );
                 self.cluster[nth] = Some(value);
             }
         }
@@ -173,7 +176,7 @@ impl Model {
         site.write(at, "shoal.conf", text);
         if crashes {
             site.await_health(at, "safe");
-            site.await_that(|| site.ask(at, "SAVE"), |seen| seen == "+OK");
+            site.await_that(|| site.reply_or_error(at, "SAVE"), |seen| seen == "+OK");
             site.crash();
         } else {
             site.restart(at);
@@ -189,7 +192,7 @@ impl Model {
                 let found = |seen: &str| {
                     knob.values.into_iter().find(|value| seen.contains(&knob.answer.replace("{}", value)))
                 };
-                site.await_that(|| site.ask(at, knob.question), |seen| found(seen) == wanted);
+                site.await_that(|| site.reply_or_error(at, knob.question), |seen| found(seen) == wanted);
             }
         }
         let exists = ["SELECT 1", &format!("EXISTS {}", Vec::from_iter(keys()).join(" "))];
@@ -211,7 +214,10 @@ fn run(seed: u64) {
     for step in steps {
         model.send_commands();
         step(&mut model);
-        model.site.await_that(|| model.site.ask(0, "CLUSTER STATUS"), |seen| !seen.contains("not in effect"));
+        model.site.await_that(
+            || model.site.reply_or_error(0, "CLUSTER STATUS"),
+            |seen| !seen.contains("not in effect"),
+        );
     }
 }
 

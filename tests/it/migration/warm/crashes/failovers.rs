@@ -1,8 +1,9 @@
 //! A node dies while the keys of the cluster's snapshot are suspects.
 
 use super::{await_status, started};
+use crate::harness::asking::says;
 use crate::harness::cluster::SETTLES;
-use crate::harness::disk::{Host, says};
+use crate::harness::disk::Host;
 use crate::harness::eventually_within;
 use crate::migration::warm::relay::{Mode, Relay};
 use crate::migration::warm::{await_sync, figure, redis, run, set_upstream};

@@ -1,7 +1,7 @@
 //! Documents and Bloom filters of a snapshot. A node stands in for a Redis with these modules.
 
 use super::{crash, host};
-use crate::harness::disk::says;
+use crate::harness::asking::says;
 use crate::harness::{self, eventually};
 use crate::migration::warm::{await_sync, check, contents, figure, run};
 use shoal_testkit::Server;

@@ -1,7 +1,8 @@
 //! The files that tell which keys are suspects. With `SHOAL_WRITE_SAMPLE` set, each test first writes its samples.
 
 use super::{host, with_suspects};
-use crate::harness::disk::{await_rewrite, says};
+use crate::harness::asking::says;
+use crate::harness::disk::await_rewrite;
 use crate::harness::eventually;
 use crate::migration::warm::{await_sync, check, figure, redis, run};
 use std::slice::from_ref;
