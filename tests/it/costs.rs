@@ -15,6 +15,7 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 
 /// What some work has cost all nodes together. Leases, pings, statistics and hints are not in it.
@@ -76,8 +77,7 @@ impl Meter {
 
 #[test]
 fn the_counts_have_requests_and_nothing_that_idle_nodes_send() {
-    let cluster =
-        Cluster::start_with(3, &["--read-from", "primary", "--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--read-from", "primary", "--workers", "1", LONGEST_LEASE]);
     let (mut client, key) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "page"));
     let set = traffic(&cluster, || drop(client.call(&["SET", &key, &"x".repeat(100_000)]).unwrap()));
     assert!((200_000..210_000).contains(&set.bytes) && set.allocated >= 200_000, "{set:?}");

@@ -13,6 +13,7 @@ pub mod aspnet;
 pub mod cluster;
 pub mod copies;
 pub mod disk;
+pub mod leases;
 pub mod machine;
 pub mod network;
 pub mod slow_way;

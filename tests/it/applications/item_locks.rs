@@ -6,6 +6,7 @@ mod tagged;
 
 use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, member, signal};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, eventually, text};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
@@ -156,7 +157,7 @@ fn one_node_grants_locks_in_order() {
 
 #[test]
 fn three_nodes_grant_locks_in_order() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "3000"]);
+    let cluster = Cluster::start_with(3, &[LONG_LEASE]);
     let key = key_at(&cluster.nodes[1], "key");
     waiters_are_served_in_order(&cluster.nodes, &key);
     locks_exclude_each_other(&cluster.nodes, "counter");

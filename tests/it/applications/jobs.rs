@@ -7,10 +7,9 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::harness::slow_way::{Speed, distant};
 use crate::harness::{eventually_within, node, text};
-
-const CALM: [&str; 2] = ["--cluster-lease-time", "5000"];
 
 /// The reply on a new connection, which must be no error, and may take as long as a cluster does to settle.
 fn ask_patiently(node: &Server, line: &str) -> Value {
@@ -75,7 +74,7 @@ fn consumers(key: &str, other: &str) -> Vec<[String; 3]> {
 
 #[test]
 fn a_consumer_that_has_hung_up_gets_no_job() {
-    let (lone, cluster) = (node(&[]), Cluster::start_with(3, &CALM));
+    let (lone, cluster) = (node(&[]), Cluster::start_with(3, &[LONGEST_LEASE]));
     let [_, key, other] = keys(&cluster, "q");
     for node in [&lone, &cluster.nodes[0]] {
         // Further clients go to another worker.
@@ -93,7 +92,7 @@ fn a_consumer_that_has_hung_up_gets_no_job() {
 /// Redis serves a blocked client before the next command of the pipeline that has pushed.
 #[test]
 fn a_pipeline_cannot_take_back_what_it_has_pushed_to_a_waiter() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (home, key) = (&cluster.nodes[0], key_at(&cluster.nodes[0], "q"));
     for (take, give, undo) in [
         ("BLPOP @ 0", "RPUSH @ job", "DEL @"),
@@ -114,7 +113,7 @@ fn a_pipeline_cannot_take_back_what_it_has_pushed_to_a_waiter() {
 
 #[test]
 fn clients_of_all_nodes_are_served_in_order_and_keep_their_place() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (home, queue) = (&cluster.nodes[0], key_at(&cluster.nodes[0], "q"));
     // Each also waits for a key of its own, which shows when it has reached the queue.
     let mut count = 0;
@@ -137,7 +136,7 @@ fn clients_of_all_nodes_are_served_in_order_and_keep_their_place() {
 
 #[test]
 fn several_queues_and_streams_take_no_transaction() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (near, far) = (&cluster.nodes[0], &cluster.nodes[1]);
     let at_once = |first: String, second: String| {
         let mut client = sent(far, &format!("MULTI\r\n{first}\r\n{second}\r\nEXEC"));
@@ -219,7 +218,7 @@ fn loses_no_job(node: &Server, producer: &Server, queues: &[String; 3], disturb:
 
 #[test]
 fn a_reader_of_the_last_entry_gets_only_that() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let node = &cluster.nodes[0];
     for (nth, key) in keys(&cluster, "s").iter().enumerate() {
         if nth == 1 {
@@ -236,7 +235,7 @@ fn a_reader_of_the_last_entry_gets_only_that() {
 
 #[test]
 fn replicaof_ends_all_waits() {
-    let (source, lone, cluster) = (node(&[]), [node(&[])], Cluster::start_with(3, &CALM));
+    let (source, lone, cluster) = (node(&[]), [node(&[])], Cluster::start_with(3, &[LONGEST_LEASE]));
     let [a, b, c] = keys(&cluster, "q");
     let lines = [
         format!("BLPOP {a} 0"),
@@ -258,7 +257,7 @@ fn replicaof_ends_all_waits() {
 
 #[test]
 fn a_blocked_client_gets_its_pushes_at_once() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (node, queue) = (&cluster.nodes[0], key_at(&cluster.nodes[1], "q"));
     let mut client = Client::connect_resp(node.resp_addr(), 3).expect("a connection");
     for line in ["CLIENT TRACKING ON", "GET settings", "SUBSCRIBE news"] {
@@ -281,7 +280,7 @@ mod long {
 
     #[test]
     fn consumers_of_a_hung_node_leave_their_jobs_to_the_next() {
-        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
+        let cluster = Cluster::start_with(3, &[MODERATE_LEASE]);
         let ([key, other, _], [first, second, hung]) =
             (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
         let (all, mut gone, mut living) = (consumers(&key, &other), Vec::new(), Vec::new());
@@ -302,7 +301,7 @@ mod long {
     /// Their requests are on their way to a node that dies, and used to be run by its successor.
     #[test]
     fn consumers_that_hang_up_during_a_failover_get_no_job() {
-        let cluster = Cluster::start_with(3, &CALM);
+        let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
         let ([other, _, key], [node, _, dying]) =
             (keys(&cluster, "q"), [0, 1, 2].map(|at| &cluster.nodes[at]));
         let all = consumers(&key, &other);
@@ -328,7 +327,7 @@ mod long {
 
     #[test]
     fn no_job_is_lost_when_consumers_time_out_are_unblocked_or_killed_or_their_node_stops() {
-        let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::from_millis(3))), &CALM);
+        let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::from_millis(3))), &[LONGEST_LEASE]);
         let (queues, producer) = (keys(&cluster, "q"), &cluster.nodes[0]);
         for node in &cluster.nodes[1..] {
             loses_no_job(node, producer, &queues, |ids| {

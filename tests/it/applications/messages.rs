@@ -21,13 +21,14 @@ use shoal_testkit::{Server, Value};
 
 use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, key_at, member_with};
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::harness::{eventually, text};
 use shapes::{load_function, pipeline};
 
 /// A busy machine is to cause no failover, and no region is to gather the keys.
-const CALM: [&str; 4] = ["--cluster-lease-time", "5000", "--region-auto", "no"];
+const CALM: [&str; 3] = [LONGEST_LEASE, "--region-auto", "no"];
 /// For tests that wait for a failover.
-const FAILING: [&str; 4] = ["--cluster-lease-time", "2000", "--region-auto", "no"];
+const FAILING: [&str; 3] = [MODERATE_LEASE, "--region-auto", "no"];
 
 /// Three nodes, or one Redis three times.
 struct Site<'s> {

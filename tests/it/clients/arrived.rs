@@ -3,6 +3,7 @@
 use crate::cluster::gateways::gateway;
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::harness::{eventually, node, raw};
 use crate::security::tls::{self, Authority};
 use shoal_testkit::Server;
@@ -10,7 +11,6 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-const CALM: [&str; 2] = ["--cluster-lease-time", "5000"];
 /// So many requests take several reads of a node, and still fit into its socket.
 const WRITES: usize = 4000;
 
@@ -38,7 +38,7 @@ fn await_keys(node: &Server, count: usize) {
 
 #[test]
 fn a_pipeline_runs_although_its_replies_cannot_be_sent() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (lone, gateway) = (node(&[]), gateway(&cluster, &[]));
     for node in [&lone, &cluster.nodes[0], &gateway] {
         assert_eq!(says(&mut node.connect(), "FLUSHALL"), "+OK");
@@ -82,7 +82,7 @@ fn after_half_close(node: &Server, requests: &str) -> String {
 
 #[test]
 fn a_half_closed_connection_ends_only_at_a_request_that_has_to_wait() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let gateway = gateway(&cluster, &[]);
     for (nth, node) in [&cluster.nodes[0], &gateway].into_iter().enumerate() {
         for holder in &cluster.nodes {
@@ -139,7 +139,7 @@ fn a_node_that_stops_saves_what_has_arrived() {
 
 #[test]
 fn a_gateway_or_member_that_stops_passes_on_what_has_arrived() {
-    let mut cluster = Cluster::start_with(3, &CALM);
+    let mut cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (gateway, member) = (gateway(&cluster, &[]), cluster.nodes.pop().expect("three nodes"));
     let mut client = cluster.nodes[0].connect();
     for mut node in [gateway, member] {
@@ -151,7 +151,7 @@ fn a_gateway_or_member_that_stops_passes_on_what_has_arrived() {
 
 #[test]
 fn a_connection_may_begin_with_a_request_that_runs_in_slices() {
-    let cluster = Cluster::start_with(3, &CALM);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let (mut client, page) =
         (cluster.nodes[0].connect(), Vec::from_iter((0..2 << 20).map(|_| fastrand::u8(..))));
     for node in &cluster.nodes {
@@ -170,7 +170,7 @@ mod long {
 
     #[test]
     fn a_deletion_that_times_out_in_a_failover_is_carried_out() {
-        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
+        let cluster = Cluster::start_with(3, &[MODERATE_LEASE]);
         let [node, _, dying] = &cluster.nodes[..] else { unreachable!() };
         let key = key_at(dying, "stale");
         let mut client = node.connect();

@@ -11,6 +11,7 @@ use shoal_testkit::{Server, TempDir, Value};
 
 use crate::harness::asking::reply_text;
 use crate::harness::cluster::{Cluster, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{self, eventually, text};
 
 fn free_addr() -> SocketAddr {
@@ -208,8 +209,7 @@ fn the_port_follows_the_configuration_and_tells_nothing_of_the_data() {
 
 #[test]
 fn sentinels_name_each_other_and_announce_a_new_master() {
-    let (cluster, addrs) =
-        (Cluster::start_with(3, &["--cluster-lease-time", "2000"]), [(); 2].map(|()| free_addr()));
+    let (cluster, addrs) = (Cluster::start_with(3, &[MODERATE_LEASE]), [(); 2].map(|()| free_addr()));
     // The third node has no such port.
     for (node, addr) in cluster.nodes.iter().zip(addrs) {
         assert_eq!(

@@ -5,6 +5,7 @@ mod faults;
 use crate::harness::asking::says;
 use crate::harness::aspnet::{PREFIX, Site, open_port};
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{self, eventually, node};
 use shoal_testkit::network::Network;
 use shoal_testkit::server::free_port;
@@ -88,8 +89,7 @@ fn play(seed: u64, requests: usize, sites: &mut [Site], model: &mut [Option<Sess
 #[test]
 fn three_nodes_answer_as_the_model_whatever_the_rules_of_the_cache() {
     let cache = "c db=0 ttl=14d sliding=yes tombstone=1h stale=1h";
-    let cluster =
-        Cluster::start_with(3, &["--cache", cache, "--redirect", "moved", "--cluster-lease-time", "2000"]);
+    let cluster = Cluster::start_with(3, &["--cache", cache, "--redirect", "moved", MODERATE_LEASE]);
     let mut sites: Vec<Site> = cluster.nodes.iter().map(|node| Site::connect(open_port(node))).collect();
     play(1, 1500, &mut sites, &mut vec![None; 12]);
 }

@@ -4,6 +4,7 @@ use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, serves, signal};
 use crate::harness::disk::Host;
 use crate::harness::eventually;
+use crate::harness::leases::LONG_LEASE;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
 use std::time::Duration;
@@ -22,7 +23,7 @@ fn clone_of(original: &Server, args: &[&str]) -> Option<Host> {
 /// The clone of the leader left partitions unserved, and that of another member displaced it.
 #[test]
 fn a_clone_is_refused_while_its_original_runs() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "3000"]);
+    let cluster = Cluster::start_with(3, &[LONG_LEASE]);
     let count = || pipeline(&mut cluster.nodes[2].connect(), (0..100).map(|n| format!("INCR k{n}")));
     assert_eq!(count(), [":1"; 100]);
     let seed = cluster.nodes[0].resp_addr().to_string();

@@ -3,6 +3,7 @@
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, member, signal};
 use crate::harness::disk::Host;
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
@@ -15,7 +16,7 @@ const KEYS: usize = 800;
 
 /// Three nodes with keys in several databases.
 fn filled(directives: &[&str]) -> Cluster {
-    let cluster = Cluster::start_with(3, &[&["--cluster-lease-time", "2000"], directives].concat());
+    let cluster = Cluster::start_with(3, &[&[MODERATE_LEASE], directives].concat());
     let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
     for db in 0..DATABASES {
         let sets = (0..KEYS).map(|key| format!("SET k{key} {value}"));

@@ -9,13 +9,13 @@ use shoal_testkit::resp::Client;
 
 use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, key_at, member_with, slots};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{eventually, text};
 use crate::scripting::scripts::pipeline;
 
 /// Three nodes, each with a copy of all keys.
 fn start(directives: &[&str]) -> Cluster {
-    let directives =
-        [&["--copies", "3", "--cluster-lease-time", "3000", "--region-auto", "no"], directives].concat();
+    let directives = [&["--copies", "3", LONG_LEASE, "--region-auto", "no"], directives].concat();
     let first = member_with(None, &directives);
     let [second, third] = [(); 2].map(|()| member_with(Some(&first), &directives));
     let cluster = Cluster { nodes: vec![first, second, third] };

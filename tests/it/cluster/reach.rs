@@ -11,6 +11,7 @@ use crate::harness::cluster::{
     Cluster, Writer, assert_no_errors, assert_nothing_lost, key_at, member, member_with,
     member_without_password, signal, write_through_all,
 };
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 
 /// Maximum time for an effect that no reply confirms.
@@ -439,7 +440,7 @@ fn a_script_without_end_can_be_ended_wherever_it_runs() {
 /// had failed. It met the reservations of its own first run, and its client got BUSY: Symfony could not flush a large tag.
 #[test]
 fn a_slow_script_that_starts_again_does_not_find_itself_busy() {
-    let directives = ["--workers", "1", "--busy-reply-threshold", "20", "--cluster-lease-time", "5000"];
+    let directives = ["--workers", "1", "--busy-reply-threshold", "20", LONGEST_LEASE];
     let cluster = Cluster::start_with(2, &directives);
     let [here, there] = [0, 1].map(|at| key_at(&cluster.nodes[at], "word"));
     set(&cluster, &["SET", &there, "text"]);

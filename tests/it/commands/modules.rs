@@ -4,12 +4,11 @@
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, member_with, signal};
 use crate::harness::disk::{Host, await_rewrite};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, eventually, node, text};
 use shoal_testkit::resp::Client;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, TempDir};
-
-const CALM: &[&str] = &["--cluster-lease-time", "3000"];
 
 /// Checks how the reply to each request begins.
 #[track_caller]
@@ -259,11 +258,11 @@ mod long {
     #[test]
     fn large_values_keep_changing_while_nodes_join_and_outlive_their_primary() {
         repeat_if_stalled(|| {
-            let mut cluster = Cluster { nodes: vec![member_with(None, CALM)] };
+            let mut cluster = Cluster { nodes: vec![member_with(None, &[LONG_LEASE])] };
             let mut client = cluster.nodes[0].connect();
             fill(&mut client, "{a}doc", "{a}filter");
             for _ in 0..2 {
-                cluster.nodes.push(member_with(cluster.nodes.first(), CALM));
+                cluster.nodes.push(member_with(cluster.nodes.first(), &[LONG_LEASE]));
             }
             let mut round = 0;
             let mut replies = Vec::new();

@@ -9,11 +9,12 @@ use super::pipelines::{TURNS, turns};
 use super::traffic;
 use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
 
 fn start() -> Cluster {
-    Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"])
+    Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE, "--region-auto", "no"])
 }
 
 fn combined(node: &Server) -> usize {

@@ -2,6 +2,7 @@
 
 use super::Meter;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::node;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
@@ -88,6 +89,6 @@ mod long {
 
     #[test]
     fn three_nodes_change_an_index_without_copying_the_others() {
-        check_beside(400, &Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]).nodes);
+        check_beside(400, &Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]).nodes);
     }
 }

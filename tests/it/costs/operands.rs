@@ -5,6 +5,7 @@ use shoal_testkit::{Server, Value};
 
 use super::traffic;
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{node, text};
 
 /// Gives its key ARGV[2] elements of the kind ARGV[1]. Every ARGV[3]th name is used, and padded to ARGV[4] digits.
@@ -49,7 +50,7 @@ enum Way {
 const WAYS: [Way; 4] = [Way::Alone, Way::Multi, Way::Script, Way::ScriptWithoutKeys];
 
 fn start() -> (Cluster, Server, Twins) {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--region-auto", "no"]);
     let lone = node(&[]);
     let keys = [(0, "a"), (1, "b"), (2, "c"), (2, "d")].map(|(at, name)| key_at(&cluster.nodes[at], name));
     let twins =

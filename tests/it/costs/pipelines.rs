@@ -3,6 +3,7 @@
 use super::traffic;
 use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
 
@@ -24,7 +25,7 @@ fn assert_in_bulk(cluster: &Cluster, shape: &str, mut run: impl FnMut()) {
 
 #[test]
 fn loops_over_many_keys_travel_in_bulk() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let lone = node(&[]);
     let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
     let online = Vec::from_iter(
@@ -87,7 +88,7 @@ fn loops_over_many_keys_travel_in_bulk() {
 /// WordPress's cache flushes a group like this.
 #[test]
 fn a_script_that_loops_over_scan_takes_few_round_trips() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let mut client = cluster.nodes[0].connect();
     let group = |n| ["rare", "common"].get(usize::from(n % 1000 != 0)).expect("a group");
     pipeline(&mut client, (0..20_000).map(|n| format!("SET {}:{n} x", group(n))));
@@ -106,7 +107,7 @@ fn a_script_that_loops_over_scan_takes_few_round_trips() {
 /// The steps of a SCAN grow, but other commands with a cursor take no further COUNT.
 #[test]
 fn one_call_with_a_cursor_crosses_a_small_database_in_a_transaction() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let mut client = cluster.nodes[0].connect();
     pipeline(&mut client, ["SET only x", "TAG.SET only red"]);
     for line in ["SCAN 0 COUNT 1000", "TAG.SCAN 0 ANY 1 red COUNT 4", "BIGKEYS 0"] {

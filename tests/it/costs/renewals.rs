@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use super::traffic;
 use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, raw};
 use crate::scripting::scripts::pipeline;
 
@@ -24,7 +25,7 @@ fn assert_travels(cluster: &Cluster, what: &str, times: usize, mut run: impl FnM
 
 #[test]
 fn a_large_value_travels_only_to_its_reader() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let (key, value) = (format!("{{{}}}", key_at(&cluster.nodes[1], "page")), "x".repeat(BYTES));
     let (mut client, mut memcached) = (cluster.nodes[0].connect(), cluster.nodes[0].connect_memcached());
     client.call(&["SET", &key, &value]).expect("a reply");

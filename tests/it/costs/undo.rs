@@ -1,6 +1,7 @@
 //! The undo log of a script holds what its commands touch, however large their values are.
 
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 
 /// Each value takes megabytes.
 const FILL: &str = "local stream, list, text = unpack(KEYS)
@@ -27,7 +28,7 @@ const MEASURE: &str = "local names = {stream = KEYS[1], list = KEYS[2], text = K
 /// Each of these once saved all groups, consumers or producers of a stream, or a whole value.
 #[test]
 fn a_small_change_of_a_large_value_saves_little() {
-    let cluster = Cluster::start_with(2, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+    let cluster = Cluster::start_with(2, &[LONGEST_LEASE, "--region-auto", "no"]);
     let (mut client, tag) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[0], "tag"));
     let [stream, list, text, other] =
         ["stream", "list", "text", "other"].map(|key| format!("{{{tag}}}{key}"));

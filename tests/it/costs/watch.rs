@@ -5,11 +5,12 @@ use crate::commands::keyspace::info;
 use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::eventually;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::scripting::scripts::pipeline;
 
 #[test]
 fn a_watch_travels_with_its_read_and_sees_every_change() {
-    let cluster = Cluster::start_with(3, &["--workers", "1", "--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let (mut client, key) = (cluster.nodes[0].connect(), key_at(&cluster.nodes[1], "key"));
     let mut other = cluster.nodes[2].connect();
     let say = |client: &mut _, lines: &str| {

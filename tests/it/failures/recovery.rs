@@ -3,6 +3,7 @@
 
 use crate::harness::asking::says;
 use crate::harness::disk::Host;
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ impl Nodes {
     fn start(count: usize, holders: usize, args: &[&str]) -> Option<Nodes> {
         let host = |at| {
             let witness = if at < holders { "no" } else { "yes" };
-            Host::new(&[&["--cluster-lease-time", "2000", "--witness", witness], args].concat())
+            Host::new(&[&[MODERATE_LEASE, "--witness", witness], args].concat())
         };
         let mut nodes = Nodes((0..count).map(host).collect::<Option<_>>()?);
         pipeline(&mut nodes.0[0].start(), (0..KEYS).map(|nth| format!("SET key{nth} {nth}")));

@@ -5,6 +5,7 @@ use super::crowds::{ask_and_stall, ask_at_once};
 use super::requests::{self, Known, Requests, Words, words};
 use super::{capped, capped_cluster, figure};
 use crate::harness::cluster::{Cluster, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually_within, text};
 use shoal_testkit::Server;
 use shoal_testkit::resp::{Client, encode};
@@ -33,7 +34,7 @@ fn variable(name: &str) -> Option<u64> {
 fn run(seed: u64) {
     let settings = SETTINGS[seed as usize % 3];
     let compresses = ["no", "yes"][usize::from(seed % 4 >= 2)];
-    let usual = ["--appendonly", "yes", "--cluster-lease-time", "5000", "--compression", compresses];
+    let usual = ["--appendonly", "yes", LONGEST_LEASE, "--compression", compresses];
     let args = [&usual, settings].concat();
     let has_gateway = seed % 9 >= 6;
     let members = if seed.is_multiple_of(2) && !has_gateway { 1 } else { 3 };
@@ -395,7 +396,7 @@ mod long {
     /// Such a key is copied far more often than a value, and ended the gateway.
     #[test]
     fn huge_keys_in_transactions_end_no_coordinator() {
-        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &["--cluster-lease-time", "5000"]);
+        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);
         cluster.nodes.push(capped_gateway(&cluster));
         for (node, megabytes) in [0, 3].into_iter().flat_map(|at| [5, 15, 30, 45].map(|mb| (at, mb))) {
             let (mut client, key) = (cluster.nodes[node].connect(), "k".repeat(megabytes << 20));
@@ -422,7 +423,7 @@ mod long {
     /// The messages of many scripts filled the memory while they waited for a member, and none was left to encode them.
     #[test]
     fn messages_that_pile_up_leave_room_to_send_them() {
-        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &["--cluster-lease-time", "5000"]);
+        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);
         cluster.nodes.push(capped_gateway(&cluster));
         let (members, gateway) = (&cluster.nodes[..3], &cluster.nodes[3]);
         let script = "for i = 1, ARGV[1] do redis.call('PUBLISH', 'news', string.rep('x', 70000)) end";

@@ -3,6 +3,7 @@
 use super::campaign::assert_sound;
 use super::{LONG, assert_out_of_memory, capped_cluster, figure};
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, eventually_within, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::encode;
@@ -13,7 +14,7 @@ use std::sync::Barrier;
 const CLIENTS: usize = 200;
 const PAGES: usize = 12;
 const PAGE_BYTES: usize = 200_000;
-const CALM: [&str; 4] = ["--cluster-lease-time", "5000", "--region-auto", "no"];
+const CALM: [&str; 3] = [LONGEST_LEASE, "--region-auto", "no"];
 
 /// Has so many `readers` send `request` at once, and QUIT. Returns how many bytes each has got.
 pub(super) fn ask_at_once(addr: SocketAddr, request: &[u8], readers: usize) -> Vec<io::Result<u64>> {
@@ -45,7 +46,7 @@ pub(super) fn ask_and_stall(addr: SocketAddr, request: &[u8], count: usize) -> V
 
 /// Nodes of 192 MB, which have the pages as strings, as sets, in a list and in a hash.
 fn with_pages(nodes: usize) -> Cluster {
-    let args = [CALM, ["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru"]].concat();
+    let args = [&CALM[..], &["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru"]].concat();
     let cluster = capped_cluster(&vec![342; nodes], &args);
     let (mut client, page) = (cluster.nodes[0].connect(), "x".repeat(PAGE_BYTES));
     for number in 0..PAGES {

@@ -2,6 +2,7 @@
 
 use super::{LONG, assert_out_of_memory, await_loaded, capped, capped_cluster, figure};
 use crate::harness::cluster::{key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, eventually_within, patiently, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::{Client, PATIENCE};
@@ -89,7 +90,7 @@ fn input_that_does_not_fit_is_refused() {
 
 #[test]
 fn large_requests_take_turns() {
-    let cluster = capped_cluster(&[400; 3], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[400; 3], &[LONGEST_LEASE]);
     let value = "x".repeat(2 << 20);
     std::thread::scope(|scope| {
         for (number, node) in cluster.nodes.iter().cycle().take(60).enumerate() {
@@ -166,7 +167,7 @@ fn a_message_is_not_copied_without_bound() {
 
 #[test]
 fn a_replica_at_its_limit_gives_up_copies() {
-    let cluster = capped_cluster(&[2000, 250], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[2000, 250], &[LONGEST_LEASE]);
     let (client, key) = (&mut cluster.nodes[0].connect(), key_at(&cluster.nodes[0], "queue"));
     let job = "x".repeat(100_000);
     for len in 1..=3000 {
@@ -178,7 +179,7 @@ fn a_replica_at_its_limit_gives_up_copies() {
 
 #[test]
 fn scripts_that_wait_for_other_nodes_take_little_memory() {
-    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[400; 2], &[LONGEST_LEASE]);
     let script = "for i = 1, 4 do redis.call('INCR', i) end return 1";
     let mut clients: Vec<Client> = (0..60).map(|_| cluster.nodes[0].connect()).collect();
     clients.iter_mut().for_each(|client| client.send(&["EVAL", script, "0"]).unwrap());
@@ -203,7 +204,7 @@ fn a_touch_does_not_log_the_value_again() {
 
 #[test]
 fn a_change_that_could_not_be_undone_for_lack_of_memory_is_refused() {
-    let cluster = capped_cluster(&[300; 2], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[300; 2], &[LONGEST_LEASE]);
     let (client, job) = (&mut cluster.nodes[0].connect(), "x".repeat(100_000));
     (1..=1000).for_each(|len| assert_eq!(client.call(&["RPUSH", "queue", &job]).unwrap(), Value::Int(len)));
     for script in [
@@ -229,7 +230,7 @@ fn an_item_is_deleted_if_there_is_no_memory_to_log_it_as_stale() {
 
 #[test]
 fn short_requests_do_not_overrun_a_small_replica() {
-    let cluster = capped_cluster(&[2000, 300], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[2000, 300], &[LONGEST_LEASE]);
     let (client, key) = (&mut cluster.nodes[0].connect(), key_at(&cluster.nodes[0], "bits"));
     let replica = cluster.nodes[1].resp_addr().to_string();
     let has_figures = |line: &str| line.starts_with(&replica) && !line.trim_end().ends_with('-');
@@ -247,7 +248,7 @@ fn short_requests_do_not_overrun_a_small_replica() {
 /// Each partition was sent the whole request.
 #[test]
 fn a_read_of_many_streams_is_split_among_their_partitions() {
-    let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+    let cluster = capped_cluster(&[400; 2], &[LONGEST_LEASE]);
     let client = &mut cluster.nodes[0].connect();
     client.line("XADD 7 1 job 1").unwrap();
     let keys = String::from_iter((0..30_000).map(|key| format!(" {key}")));
@@ -293,7 +294,7 @@ mod long {
     fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
         let cluster = capped_cluster(
             &[400; 2],
-            &["--cluster-lease-time", "5000", "--busy-reply-threshold", "90000", "--region-auto", "no"],
+            &[LONGEST_LEASE, "--busy-reply-threshold", "90000", "--region-auto", "no"],
         );
         let [large, own, other] =
             [(0, "large"), (1, "own"), (1, "other")].map(|(at, name)| key_at(&cluster.nodes[at], name));
@@ -323,16 +324,8 @@ mod long {
     /// Each of its writes had room. Its commit then copied them all, for the replicas and the logs.
     #[test]
     fn a_script_whose_commit_does_not_fit_is_refused() {
-        let args = [
-            "--cluster-lease-time",
-            "5000",
-            "--busy-reply-threshold",
-            "90000",
-            "--region-auto",
-            "no",
-            "--appendonly",
-            "yes",
-        ];
+        let args =
+            [LONGEST_LEASE, "--busy-reply-threshold", "90000", "--region-auto", "no", "--appendonly", "yes"];
         let cluster = capped_cluster(&[400; 3], &args);
         let mut client = cluster.nodes[0].connect();
         let mut write = |name: &str, count: usize| {

@@ -2,6 +2,7 @@
 
 use super::{LONG, assert_out_of_memory, capped, capped_cluster, figure};
 use crate::harness::cluster::{key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, patiently, raw, text};
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
@@ -24,7 +25,7 @@ fn fill(client: &mut Client) {
 /// Has many clients of a small node send these `requests`, the last of which ends its reply with a large value.
 fn pile_up(requests: &str) {
     // A read from the small node's own copy would not wait for the slow one.
-    let directives = ["--cluster-lease-time", "5000", "--region-auto", "no", "--read-from", "primary"];
+    let directives = [LONGEST_LEASE, "--region-auto", "no", "--read-from", "primary"];
     let cluster = capped_cluster(&[300, 2000, 2000], &directives);
     let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
     let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
@@ -71,7 +72,7 @@ fn pile_up(requests: &str) {
 #[test]
 fn one_entry_reaches_more_blocked_readers_than_memory_holds_copies() {
     for limits in [&[300][..], &[300; 2]] {
-        let cluster = capped_cluster(limits, &["--cluster-lease-time", "5000"]);
+        let cluster = capped_cluster(limits, &[LONGEST_LEASE]);
         let value = "x".repeat(200_000);
         let mut readers = Vec::from_iter(cluster.nodes.iter().cycle().take(800).map(|node| node.connect()));
         for reader in &mut readers {
@@ -224,7 +225,7 @@ mod long {
 
     #[test]
     fn the_replies_of_a_transaction_on_several_nodes_add_up() {
-        let cluster = capped_cluster(&[400; 2], &["--cluster-lease-time", "5000"]);
+        let cluster = capped_cluster(&[400; 2], &[LONGEST_LEASE]);
         let client = &mut cluster.nodes[0].connect();
         let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "set"));
         for key in [&near, &far] {
@@ -251,7 +252,7 @@ mod long {
 
     #[test]
     fn a_small_third_node_does_not_limit_the_replies_of_a_transaction() {
-        let cluster = capped_cluster(&[2000, 2000, 300], &["--cluster-lease-time", "5000"]);
+        let cluster = capped_cluster(&[2000, 2000, 300], &[LONGEST_LEASE]);
         let client = &mut cluster.nodes[0].connect();
         let [near, far] = [0, 1].map(|node| key_at(&cluster.nodes[node], "jobs"));
         let job = "x".repeat(900_000);

@@ -5,6 +5,7 @@ use crate::harness::asking::says;
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{Cluster, member_with, signal};
 use crate::harness::disk::{Host, await_rewrite};
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::harness::{copies, eventually, eventually_within, node, patiently, text};
 use crate::scripting::scripts::pipeline;
 use shoal::config::Config;
@@ -443,7 +444,7 @@ fn a_member_with_caches_remembers_that_it_compresses() {
 #[test]
 fn what_fits_only_compressed_is_copied_to_a_new_node_and_loads_there_again() {
     // No node's own configuration has it.
-    let directives = [LIMIT, ["--save", "3600 1"], ["--cluster-lease-time", "2000"]].concat();
+    let directives = [&LIMIT[..], &["--save", "3600 1", MODERATE_LEASE]].concat();
     let mut cluster = Cluster { nodes: vec![member_with(None, &directives)] };
     let mut client = cluster.nodes[0].connect();
     assert_eq!(patiently(&mut client, "CONFIG SET compression yes").to_string(), "+OK");
@@ -471,8 +472,7 @@ mod long {
 
     #[test]
     fn many_kinds_of_strings_fit_at_the_node_that_copies_them() {
-        let directives =
-            [ON, ["--maxmemory-policy", "allkeys-lru"], ["--cluster-lease-time", "5000"]].concat();
+        let directives = [&ON[..], &["--maxmemory-policy", "allkeys-lru", LONGEST_LEASE]].concat();
         let mut cluster = Cluster { nodes: vec![member_with(None, &directives)] };
         let mut client = cluster.nodes[0].connect();
         let limit = fill_kind_by_kind(&mut client);

@@ -3,6 +3,7 @@
 use crate::commands::keyspace::info;
 use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
 use fastrand::Rng;
@@ -215,8 +216,7 @@ fn under_lrm_only_writes_count_as_use() {
 
 #[test]
 fn all_nodes_of_a_cluster_take_the_policy_and_keep_keys_that_only_their_primaries_see_read() {
-    let cluster =
-        Cluster::start_with(3, &["--cluster-lease-time", "5000", "--cache", "c db=0 maxmemory=1mb"]);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--cache", "c db=0 maxmemory=1mb"]);
     let mut client = cluster.nodes[1].connect();
     assert_eq!(says(&mut client, "CONFIG SET maxmemory-policy allkeys-adaptive"), "+OK");
     for node in &cluster.nodes {
@@ -253,7 +253,7 @@ const LFU_CACHE: [&str; 2] = ["--cache", "c db=0 maxmemory=4mb policy=allkeys-lf
 
 #[test]
 fn a_cluster_keeps_the_keys_that_are_in_use() {
-    let cluster = Cluster::start_with(3, &[LFU_CACHE, ["--cluster-lease-time", "5000"]].concat());
+    let cluster = Cluster::start_with(3, &[&LFU_CACHE[..], &[LONGEST_LEASE]].concat());
     let lost = hot_keys_lost(&mut cluster.nodes[0].connect(), "once");
     assert!(lost <= 2, "{lost}");
 }

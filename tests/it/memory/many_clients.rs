@@ -3,12 +3,13 @@
 use crate::commands::keyspace::info;
 use crate::harness::asking::ask;
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node, text};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
 /// A failover or a new region would end the tracking of keys, and each worker has buffers of its own.
-const CALM: [&str; 6] = ["--cluster-lease-time", "5000", "--region-auto", "no", "--workers", "1"];
+const CALM: [&str; 5] = [LONGEST_LEASE, "--region-auto", "no", "--workers", "1"];
 
 fn total(nodes: &[Server], field: &str) -> u64 {
     nodes.iter().map(|node| info(&mut node.connect(), field)).sum()

@@ -2,6 +2,7 @@
 
 use crate::commands::keyspace::info;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{node, text};
 use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{self, Packet};
@@ -107,7 +108,7 @@ fn memory_purge_defragments_what_a_snapshot_has_loaded() {
 
 #[test]
 fn replicas_give_memory_back_without_any_setting() {
-    let cluster = Cluster::start_with(2, &["--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(2, &[LONGEST_LEASE]);
     let (client, empty) = (&mut cluster.nodes[0].connect(), waste(&cluster.nodes[0]));
     write_strings(client, 800, 30_000);
     delete_strings(client, 800, 30_000);
@@ -148,7 +149,7 @@ fn an_idle_connection_takes_little_memory_whatever_it_has_done() {
         client.recv().unwrap();
         client.line("UNSUBSCRIBE").unwrap();
     };
-    let (lone, cluster) = (node(&[]), Cluster::start_with(2, &["--cluster-lease-time", "5000"]));
+    let (lone, cluster) = (node(&[]), Cluster::start_with(2, &[LONGEST_LEASE]));
     let figures = [
         per_connection(&lone, |client| drop(client.line("PING"))),
         per_connection(&lone, use_it),

@@ -1,6 +1,7 @@
 //! Copies and `maxmemory`.
 
 use crate::harness::cluster::{Cluster, SETTLES, member_with, signal};
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
@@ -68,7 +69,7 @@ fn write(n: usize) -> String {
 
 /// Starts three nodes, and writes until one has used so many `percent` of its limit; returns the number of keys.
 fn filled(directives: &[&str], percent: usize) -> (Cluster, usize) {
-    let directives = [&["--cluster-lease-time", "2000"], directives].concat();
+    let directives = [&[MODERATE_LEASE], directives].concat();
     let first = member_with(None, &directives);
     let (second, third) = (member_with(Some(&first), &directives), member_with(Some(&first), &directives));
     let cluster = Cluster { nodes: vec![first, second, third] };
@@ -104,10 +105,7 @@ fn the_last_copy_of_a_node_that_stops_may_use_the_headroom() {
 /// Three nodes with these directives, and with keys that expire in a day until one has used so many `percent` of its limit.
 fn filled_with_sessions(directives: &[&str], percent: usize) -> (Cluster, i64) {
     let limit = format!("{LIMIT_MB}mb");
-    let cluster = Cluster::start_with(
-        3,
-        &[&["--cluster-lease-time", "2000", "--maxmemory", &limit], directives].concat(),
-    );
+    let cluster = Cluster::start_with(3, &[&[MODERATE_LEASE, "--maxmemory", &limit], directives].concat());
     let (mut client, mut keys) = (cluster.nodes[0].connect(), 0);
     while cluster.nodes.iter().map(used_memory).max() < Some((LIMIT_MB << 20) * percent / 100) {
         write_sessions(&mut client, keys..keys + 100);
@@ -149,10 +147,7 @@ fn await_sparing(cluster: &Cluster) {
 #[test]
 fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
     let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru"];
-    let cluster = Cluster::start_with(
-        3,
-        &[&["--cluster-lease-time", "2000", "--maxmemory", "40mb"], &cache[..]].concat(),
-    );
+    let cluster = Cluster::start_with(3, &[&[MODERATE_LEASE, "--maxmemory", "40mb"], &cache[..]].concat());
     write_sessions(&mut cluster.nodes[0].connect(), 0..950);
     for mb in [70, 20] {
         set_limit(&cluster, 0, mb);
@@ -164,10 +159,7 @@ fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
 #[test]
 fn a_quota_without_replicas_grows_with_the_partitions_that_a_node_serves() {
     let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru", "replicated=no"];
-    let cluster = Cluster::start_with(
-        2,
-        &[&["--cluster-lease-time", "5000", "--maxmemory", "40mb"], &cache[..]].concat(),
-    );
+    let cluster = Cluster::start_with(2, &[&[LONGEST_LEASE, "--maxmemory", "40mb"], &cache[..]].concat());
     let mut client = cluster.nodes[0].connect();
     write_sessions(&mut client, 0..1100);
     set_limit(&cluster, 0, 160);
@@ -292,10 +284,8 @@ mod long {
     fn full_quotas_keep_no_partition_from_being_copied_and_lose_no_key() {
         let caches = [("jobs", "db=1", "policy=noeviction"), ("pages", "db=2", "policy=allkeys-lru")];
         let caches = caches.map(|(name, db, policy)| ["--cache", name, db, "maxmemory=2mb", policy]).concat();
-        let mut cluster = Cluster::start_with(
-            3,
-            &[&["--cluster-lease-time", "2000", "--maxmemory", "200mb"], &caches[..]].concat(),
-        );
+        let mut cluster =
+            Cluster::start_with(3, &[&[MODERATE_LEASE, "--maxmemory", "200mb"], &caches[..]].concat());
         let (mut client, value) = (cluster.nodes[0].connect(), "x".repeat(1000));
         for (db, count) in [(1, 5000), (2, 2300)] {
             client.line(&format!("SELECT {db}")).unwrap();
@@ -333,8 +323,7 @@ mod long {
 
     #[test]
     fn a_small_node_whose_limit_is_lowered_evicts_nothing_that_fits_elsewhere() {
-        let directives =
-            ["--cluster-lease-time", "5000", "--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
+        let directives = [LONGEST_LEASE, "--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
         let cluster = Cluster::start_with(4, &directives);
         let mut client = cluster.nodes[0].connect();
         (0..65).for_each(|batch| write_sessions(&mut client, batch * 100..(batch + 1) * 100));

@@ -22,6 +22,7 @@ use shoal_testkit::{Server, TempDir, missing};
 
 use crate::harness::asking::ask_node;
 use crate::harness::cluster::{Cluster, SETTLES};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, text};
 use crate::security::tls::Authority;
 
@@ -233,7 +234,7 @@ fn one_node_follows_each_server_and_cuts_over() {
 #[test]
 fn three_nodes_follow_and_any_of_them_cuts_over() {
     let Some(source) = source("redis-server-8", &[]) else { return };
-    let (cluster, load) = (Cluster::start_with(3, &["--cluster-lease-time", "3000"]), Load::start(&source));
+    let (cluster, load) = (Cluster::start_with(3, &[LONG_LEASE]), Load::start(&source));
     follow(&cluster.nodes[1], &source);
     for node in &cluster.nodes {
         assert!(ask_node(node, "SET a 1").starts_with("-READONLY"));
@@ -456,7 +457,7 @@ mod long {
             let mut command = harness::command();
             place.tell(&mut command);
             command.args(["--workers", "2", "--appendonly", "yes", "--appendfsync", "always"]);
-            command.args(["--cluster-lease-time", "3000", "--rdb-dialect", "redis"]);
+            command.args([LONG_LEASE, "--rdb-dialect", "redis"]);
             if at > 0 {
                 command.args(["--join", &places[0].addr.to_string()]);
             }

@@ -18,6 +18,7 @@ use shoal_testkit::{Server, Value, missing, notation};
 
 use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{self, eventually, text};
 
 /// Starts `count` servers; `None` if their `program` is missing.
@@ -245,7 +246,7 @@ fn a_blocked_client_holds_up_nobody_and_takes_nothing_once_it_has_gone() {
 #[test]
 fn a_cluster_shares_the_settings_and_shows_no_password() {
     let Some(all) = servers("redis-server", 2, &["--requirepass", "Hunter2"]) else { return };
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--slowlog-log-slower-than", "0"]);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--slowlog-log-slower-than", "0"]);
     let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
     let (first, second) = (upstream("redis", &all[..1]), upstream("redis", &all[1..]).replace(' ', ","));
     for line in [

@@ -17,6 +17,7 @@ mod switches;
 
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, eventually};
 use relay::{Mode, Relay};
 use shoal_testkit::Server;
@@ -25,8 +26,7 @@ use shoal_testkit::resp::{Client, encode};
 use std::net::SocketAddr;
 
 /// Directives with which no stall of the machine decides a test. Writes remove their keys until it runs [`COPY`].
-pub const PATIENT: [&str; 6] =
-    ["--upstream-timeout", "8000", "--cluster-lease-time", "3000", "--upstream-writes", "remove"];
+pub const PATIENT: [&str; 5] = ["--upstream-timeout", "8000", LONG_LEASE, "--upstream-writes", "remove"];
 
 const COPY: &str = "CONFIG SET upstream-writes copy";
 /// Has all keys copied over those of the servers.

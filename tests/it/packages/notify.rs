@@ -9,6 +9,7 @@ use shoal_testkit::server::{Place, free_port};
 use shoal_testkit::{Server, TempDir, Value};
 
 use crate::harness::cluster::{SETTLES, signal};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, BINARY};
 
 /// Starts a supervised node. Its reports and the lines of its log arrive at one socket, and so in their order.
@@ -57,7 +58,7 @@ fn a_member_is_ready_once_it_serves_and_stopping_before_it_hands_over() {
     assert!(!waiting.contains("READY=1"), "{waiting}");
 
     let cluster_port = free_port().expect("a free port").to_string();
-    let seed = harness::node(&["--cluster-port", &cluster_port, "--cluster-lease-time", "3000"]);
+    let seed = harness::node(&["--cluster-port", &cluster_port, LONG_LEASE]);
     assert!(!seed.connect().line("SET key value").expect("a reply").is_error());
     assert!(!seed.connect().line(&format!("CONFIG SET port {port}")).expect("a reply").is_error());
     before("READY=1", &news);

@@ -3,12 +3,12 @@
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, member_with};
 use crate::harness::disk::Host;
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;
 use std::time::{Duration, Instant};
 
-const CALM: [&str; 2] = ["--cluster-lease-time", "2000"];
 const KEYS: usize = 300;
 
 /// Three members with logs. The first one has founded the cluster, and so leads it.
@@ -16,7 +16,7 @@ struct Three([Host; 3]);
 
 impl Three {
     fn start(appendfsync: &str) -> Option<Three> {
-        let args = [&CALM[..], &["--appendonly", "yes", "--appendfsync", appendfsync]].concat();
+        let args = [MODERATE_LEASE, "--appendonly", "yes", "--appendfsync", appendfsync];
         let mut three = Three([Host::new(&args)?, Host::new(&args)?, Host::new(&args)?]);
         three.0[0].start();
         let seed = three.0[0].place.addr.to_string();
@@ -99,7 +99,7 @@ fn no_copy_is_given_up_while_too_few_disks_work() {
 /// A node that could not save refused the writes of all its partitions, although others could.
 #[test]
 fn a_node_that_cannot_save_hands_over_its_partitions_and_keeps_its_copies() {
-    let (args, unusable) = ([&CALM[..], &["--save", "900 1"]].concat(), "x".repeat(250));
+    let (args, unusable) = ([MODERATE_LEASE, "--save", "900 1"], "x".repeat(250));
     let first = member_with(None, &[&args[..], &["--dbfilename", &unusable]].concat());
     let second = member_with(Some(&first), &args);
     let cluster = Cluster { nodes: vec![first, second] };
@@ -113,8 +113,8 @@ fn a_node_that_cannot_save_hands_over_its_partitions_and_keeps_its_copies() {
 
 #[test]
 fn the_status_warns_if_nodes_differ_in_persistence() {
-    let first = member_with(None, &CALM);
-    let second = member_with(Some(&first), &[&CALM[..], &["--appendonly", "yes"]].concat());
+    let first = member_with(None, &[MODERATE_LEASE]);
+    let second = member_with(Some(&first), &[MODERATE_LEASE, "--appendonly", "yes"]);
     let cluster = Cluster { nodes: vec![first, second] };
     cluster.settle(2);
     let (without, with) = (cluster.nodes[0].resp_addr(), cluster.nodes[1].resp_addr());

@@ -12,6 +12,7 @@ mod syncs;
 
 use crate::harness::asking::says;
 use crate::harness::disk::{Host, await_rewrite, count_until_failure, counted};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;
@@ -47,7 +48,7 @@ impl Three {
 
     /// [`Three::start`] with long leases, so that a busy machine has no node marked down that the test has not stopped.
     fn start_steady(args: &[&str]) -> Option<Three> {
-        Three::start(&[args, &["--cluster-lease-time", "5000", "--cluster-report-stalls", "no"]].concat())
+        Three::start(&[args, &[LONGEST_LEASE, "--cluster-report-stalls", "no"]].concat())
     }
 
     fn connect(&self, at: usize) -> Client {

@@ -4,6 +4,7 @@ mod foreign;
 
 use crate::harness::asking::{ask_node, says};
 use crate::harness::cluster::{Cluster, member_with, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::slow_way::{SlowWay, Speed};
 use crate::harness::{self, eventually, node, raw, text};
 use crate::scripting::scripts::pipeline;
@@ -15,7 +16,6 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const LATE: &str = "4102444800000";
-const CALM: [&str; 2] = ["--cluster-lease-time", "2000"];
 
 fn directory() -> TempDir {
     TempDir::new().expect("a directory")
@@ -103,7 +103,7 @@ fn keys_become_evictable_only_if_they_were_or_the_user_insists() {
 /// of a cluster had no tombstones.
 #[test]
 fn all_that_a_backup_holds_arrives_and_is_copied() {
-    let (source, dir) = (Cluster::start_with(2, &CALM), directory());
+    let (source, dir) = (Cluster::start_with(2, &[MODERATE_LEASE]), directory());
     let (first, mut client) = (&source.nodes[0], source.nodes[0].connect());
     let writes = [
         "CACHE SET sessions db=1 ttl=1h tombstone=1h",
@@ -155,7 +155,7 @@ fn all_that_a_backup_holds_arrives_and_is_copied() {
     drop(source);
 
     let small = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
-    let mut target = Cluster::start_with(2, &[&CALM[..], &small].concat());
+    let mut target = Cluster::start_with(2, &[&[MODERATE_LEASE][..], &small].concat());
     assert_restore(&[], &[&file], &target.nodes[0], 0, "; 1 tombstone restored");
     assert!(ask_node(&target.nodes[0], "CONFIG GET client-query-buffer-limit").contains("1048576"));
     // What the first node has served comes from its replica then.
@@ -265,7 +265,7 @@ fn copy_snapshots(cluster: &Cluster, stem: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn files_from_before_keys_have_moved_do_not_mix_with_later_ones() {
-    let (source, dir) = (Cluster::start_with(3, &CALM), directory());
+    let (source, dir) = (Cluster::start_with(3, &[MODERATE_LEASE]), directory());
     fill(&source.nodes[0], 1000, 1);
     assert_eq!(ask_node(&source.nodes[0], "SAVE"), "+OK");
     let old = copy_snapshots(&source, &dir.join("old"));
@@ -283,7 +283,7 @@ fn files_from_before_keys_have_moved_do_not_mix_with_later_ones() {
 
 #[test]
 fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
-    let (source, dir) = (Cluster::start_with(3, &CALM), directory());
+    let (source, dir) = (Cluster::start_with(3, &[MODERATE_LEASE]), directory());
     let (first, mut client) = (&source.nodes[0], source.nodes[0].connect());
     let save = |name: &str| {
         assert_eq!(ask_node(first, "SAVE"), "+OK");
@@ -349,7 +349,7 @@ mod long {
     #[test]
     fn no_quota_evicts_what_has_fitted_a_cluster() {
         let cache = ["--cache", "sessions", "db=0", "maxmemory=2mb", "policy=allkeys-lru"];
-        let (source, dir) = (Cluster::start_with(3, &[&CALM[..], &cache].concat()), directory());
+        let (source, dir) = (Cluster::start_with(3, &[&[MODERATE_LEASE][..], &cache].concat()), directory());
         fill(&source.nodes[0], 2000, 1200);
         let file = back_up(&source.nodes[0], &dir);
         drop(source);
@@ -369,9 +369,9 @@ mod long {
             "shoal restore",
         );
 
-        let mut cluster = Cluster { nodes: vec![started_in(&dir, &CALM)] };
+        let mut cluster = Cluster { nodes: vec![started_in(&dir, &[MODERATE_LEASE])] };
         for size in 2..=3 {
-            cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &CALM));
+            cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &[MODERATE_LEASE]));
             cluster.settle(size);
         }
         let first = &cluster.nodes[0];

@@ -8,11 +8,12 @@ use shoal_testkit::{Server, Value};
 
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, cluster_port, key_at, member_with};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::slow_way::{Speed, Trap, distant};
 use crate::harness::text;
 
 /// No node is taken for dead on a busy machine, and one worker has all clients.
-const STEADY: [&str; 4] = ["--workers", "1", "--cluster-lease-time", "5000"];
+const STEADY: [&str; 3] = ["--workers", "1", LONGEST_LEASE];
 
 fn figure(node: &Server, name: &str) -> u64 {
     let info = text(&node.connect().line("INFO stats").expect("a reply"));
@@ -157,8 +158,7 @@ fn increment_everywhere(cluster: &Cluster, clients: usize, rounds: i64) {
 #[test]
 fn two_workers_share_one_connection_for_all_their_traffic() {
     let [few, many] = [1, 3].map(|workers| {
-        let cluster =
-            Cluster::start_with(2, &["--workers", &workers.to_string(), "--cluster-lease-time", "5000"]);
+        let cluster = Cluster::start_with(2, &["--workers", &workers.to_string(), LONGEST_LEASE]);
         increment_everywhere(&cluster, 4 * workers, 1);
         cluster.nodes.iter().map(links_to).sum::<usize>()
     });
@@ -271,8 +271,7 @@ mod long {
     /// Entries of one partition leave from several workers, also to a node that has another number of them.
     #[test]
     fn a_replica_has_what_all_workers_wrote_in_their_order() {
-        let first =
-            member_with(None, &["--workers", "3", "--cluster-lease-time", "5000", "--appendonly", "yes"]);
+        let first = member_with(None, &["--workers", "3", LONGEST_LEASE, "--appendonly", "yes"]);
         let second = member_with(Some(&first), &["--workers", "2", "--appendonly", "yes"]);
         let third = member_with(Some(&first), &["--workers", "1"]);
         let mut cluster = Cluster { nodes: vec![first, second, third] };

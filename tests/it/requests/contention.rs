@@ -17,12 +17,13 @@ use shoal_testkit::{Server, Value};
 
 use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, SETTLES};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::patiently;
 use crate::harness::slow_way::{Speed, distant};
 use load::Load;
 
 /// A busy machine is to cause no failover, and no region is to gather the keys.
-const CALM: [&str; 4] = ["--cluster-lease-time", "5000", "--region-auto", "no"];
+const CALM: [&str; 3] = [LONGEST_LEASE, "--region-auto", "no"];
 
 /// Three nodes that are far enough apart for transactions to overlap on any machine.
 fn three(directives: &[&str]) -> Cluster {

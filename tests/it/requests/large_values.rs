@@ -5,6 +5,7 @@ mod memory;
 mod moves;
 
 use crate::harness::cluster::{Cluster, key_at, member};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
@@ -174,7 +175,7 @@ mod long {
     /// Such values are decoded on other threads, and found again by their bytes.
     #[test]
     fn large_collections_are_renamed_and_copied_between_nodes_and_reach_their_replicas() {
-        let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+        let mut cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
         let mut client = cluster.nodes[0].connect();
         let mut expected = Vec::new();
         for (kind, read) in [("list", "LRANGE"), ("zset", "ZRANGE")] {

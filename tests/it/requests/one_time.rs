@@ -3,6 +3,7 @@
 use crate::commands::keyspace::info;
 use crate::harness::cluster::key_at;
 use crate::harness::eventually;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::slow_way::{Speed, distant};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Value;
@@ -12,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const DIRECTIVES: [&str; 6] = ["--workers", "1", "--cluster-lease-time", "5000", "--region-auto", "no"];
+const DIRECTIVES: [&str; 5] = ["--workers", "1", LONGEST_LEASE, "--region-auto", "no"];
 
 /// Runs a `step` for each of the `keys`, which replaces its `#`, and returns the replies.
 type Atomically = fn(&mut Client, &str, &[String]) -> Value;

@@ -4,6 +4,7 @@
 
 use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
 use crate::harness::cluster::{key_at, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{eventually, raw};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::memcache_binary::Packet;
@@ -21,7 +22,7 @@ enum Shape<'a> {
 
 /// Checks that no pipeline changes `#` while its write is held up, and that all do afterwards. `#` lies at the client's node or at a third.
 fn assert_in_order(directives: &[&str], shapes: &[Shape]) {
-    let directives = [&["--cluster-lease-time", "2000"], directives].concat();
+    let directives = [&[MODERATE_LEASE], directives].concat();
     let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &directives);
     let [primary, replica, other] = roles.nodes();
     let (mut observer, mut runs) = (replica.connect(), Vec::new());

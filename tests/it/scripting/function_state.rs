@@ -2,6 +2,7 @@
 //! was free. Its calls must see the state as on a single node: each once, one after the other.
 
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use shoal_testkit::resp::Client;
 
@@ -26,7 +27,7 @@ fn load(client: &mut Client, name: &str, (locals, count): (&str, &str), work: &s
 
 #[test]
 fn a_function_with_state_runs_once_per_call() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);
+    let cluster = Cluster::start_with(3, &[MODERATE_LEASE]);
     let keys: Vec<String> = cluster.nodes.iter().map(|node| key_at(node, "count")).collect();
     let mut client = cluster.nodes[0].connect();
     for (number, counter) in COUNTERS.into_iter().enumerate() {

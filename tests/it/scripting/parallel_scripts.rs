@@ -1,6 +1,7 @@
 //! Scripts on different keys run on all workers at once, and no client can tell by their results.
 
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node, text_or_notation};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
@@ -10,7 +11,7 @@ const CLIENTS_PER_TURN: usize = 4;
 /// Says that it has begun, and runs until somebody subscribes to a channel. Both are named by `ARGV[1]`.
 const WAIT: &str = "redis.log(redis.LOG_WARNING, 'has begun: ' .. ARGV[1]) \
                     repeat until redis.call('pubsub', 'numsub', ARGV[1])[2] > 0";
-const PATIENT: [&str; 6] = ["--workers", "3", "--busy-reply-threshold", "0", "--cluster-lease-time", "5000"];
+const PATIENT: [&str; 5] = ["--workers", "3", "--busy-reply-threshold", "0", LONGEST_LEASE];
 
 /// Connections to each of the three workers of `node`, which has no other clients.
 fn clients(node: &Server) -> [[Client; CLIENTS_PER_TURN]; 3] {

@@ -12,6 +12,7 @@ use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir, missing};
 
 use crate::harness::asking::ask_node;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{self, BINARY, eventually, eventually_within};
 
 fn title(pid: u32) -> String {
@@ -216,7 +217,7 @@ fn a_limited_user_speaks_the_binary_protocol() {
 /// A script that has strayed before runs as a distributed transaction, which got past the check.
 #[test]
 fn no_script_reads_stale_data_in_a_cluster() {
-    let cluster = harness::cluster::Cluster::start_with(2, &["--cluster-lease-time", "5000"]);
+    let cluster = harness::cluster::Cluster::start_with(2, &[LONGEST_LEASE]);
     let (node, script) = (&cluster.nodes[0], "EVAL \"return redis.call('exists', 'k')\" 0");
     assert_eq!(ask_node(node, script), ":0");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

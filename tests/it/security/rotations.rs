@@ -21,6 +21,7 @@ use shoal_testkit::{Server, TempDir};
 use crate::cluster::joining::{link, stranger};
 use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{BINARY, eventually_within, text};
 use crate::security::tls::Authority;
 
@@ -141,7 +142,7 @@ impl Site {
     fn spawn(&self, at: usize) -> Server {
         let (mut command, place, seed) = (Command::new(&self.binary), &self.places[at], &self.places[0]);
         place.tell(command.arg(self.etc.join("shoal.conf")));
-        command.args(["--workers", "2", "--cluster-lease-time", "5000"]);
+        command.args(["--workers", "2", LONGEST_LEASE]);
         if at > 0 {
             command.args(["--join", &format!("{}@{}", seed.addr, seed.cluster_port)]);
         }

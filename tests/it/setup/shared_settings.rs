@@ -5,12 +5,13 @@ use shoal_testkit::resp::Client;
 
 use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 20;
 
 fn cluster() -> Cluster {
-    Cluster::start_with(3, &["--cluster-lease-time", "5000"])
+    Cluster::start_with(3, &[LONGEST_LEASE])
 }
 
 /// Spreads the clients over `nodes`. Each calls `change` with its number and that of the round.

@@ -3,6 +3,7 @@
 use super::{check, in_db};
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use shoal_testkit::resp::Client;
 
@@ -11,7 +12,7 @@ use shoal_testkit::resp::Client;
 #[test]
 fn a_command_follows_the_rules_wherever_its_keys_lie() {
     let cache = "c db=1 tombstone=1h ttl=1d sliding=yes";
-    let cluster = Cluster::start_with(2, &["--cluster-lease-time", "2000", "--cache", cache]);
+    let cluster = Cluster::start_with(2, &[MODERATE_LEASE, "--cache", cache]);
     let [a, b] = [0, 1].map(|at| key_at(&cluster.nodes[at], "key"));
     let mut client = in_db(&cluster.nodes[0], 1);
     for (add, command, rest) in
@@ -41,10 +42,7 @@ fn a_command_follows_the_rules_wherever_its_keys_lie() {
 #[test]
 fn a_pop_or_move_changes_only_its_elements_of_a_large_value() {
     const LEN: usize = 2000;
-    let cluster = Cluster::start_with(
-        2,
-        &["--cluster-lease-time", "2000", "--appendonly", "yes", "--appendfsync", "always"],
-    );
+    let cluster = Cluster::start_with(2, &[MODERATE_LEASE, "--appendonly", "yes", "--appendfsync", "always"]);
     let mut client = cluster.nodes[0].connect();
     let keys = |name: &str| [0, 1].map(|at| key_at(&cluster.nodes[at], name));
     let ([list, far_list], [set, far_set], [none, far_zset]) = (keys("list"), keys("set"), keys("zset"));

@@ -3,12 +3,12 @@
 use super::{check, figure, in_db, refused};
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;
 
-const CACHE: [&str; 4] =
-    ["--cache", "c db=0 ttl=1000s tombstone=1h stale=1h", "--cluster-lease-time", "2000"];
+const CACHE: [&str; 3] = ["--cache", "c db=0 ttl=1000s tombstone=1h stale=1h", MODERATE_LEASE];
 
 /// The lifetime of `key` in hundreds of seconds, rounded up; 0 if it has none.
 fn hundreds(client: &mut Client, key: &str) -> i64 {

@@ -3,6 +3,7 @@
 use super::{check, in_db, local};
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{eventually, node, text};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;
@@ -45,7 +46,7 @@ fn database_0_is_the_cache_for_commands_rights_and_events() {
 
 #[test]
 fn every_address_that_a_cluster_names_there_leads_to_the_cache() {
-    let mut cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000", "--cluster-view", "cluster"]);
+    let mut cluster = Cluster::start_with(3, &[MODERATE_LEASE, "--cluster-view", "cluster"]);
     // Of the nodes on a client's machine, the one with the lowest port is its master.
     cluster.nodes.sort_by_key(|node| node.resp_addr().port());
     let mut ports = [(); 3].map(|()| free_port().expect("a port"));

@@ -4,6 +4,7 @@ use super::{check, figure, in_db, refused};
 use crate::commands::keyspace::info;
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
 use shoal::config::Config;
@@ -161,7 +162,7 @@ fn a_cache_without_replicas_has_one_copy_that_moves_with_its_partitions_and_dies
 #[test]
 fn a_lower_quota_evicts_only_the_excess() {
     let cache = "c db=0 maxmemory=20mb policy=allkeys-lru";
-    let cluster = Cluster::start_with(3, &["--cache", cache, "--cluster-lease-time", "2000"]);
+    let cluster = Cluster::start_with(3, &["--cache", cache, MODERATE_LEASE]);
     let mut client = cluster.nodes[0].connect();
     assert_eq!(fill(&mut client, "k", 15_000), 0);
     check(&mut client, &[("CACHE SET c maxmemory=3mb", "+OK")]);

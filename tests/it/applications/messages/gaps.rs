@@ -11,6 +11,7 @@ use super::{FAILING, Site, after, increments_and, payload};
 use crate::harness::asking::{ask, says};
 use crate::harness::cluster::{Cluster, SETTLES, signal};
 use crate::harness::eventually;
+use crate::harness::leases::LONGEST_LEASE;
 
 const SUBSCRIPTIONS: [&str; 3] = ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news"];
 
@@ -96,7 +97,7 @@ mod long {
     /// A node that woke from a pause passed on its own clients' messages before it learned that it had missed earlier ones.
     #[test]
     fn a_node_without_a_lease_holds_messages_back() {
-        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+        let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
         let Site { nodes: [node, others @ ..], keys } = Site::of(&cluster);
         let mut subscribers = vec![after(node, &["SUBSCRIBE news"])];
         for key in &keys {

@@ -10,9 +10,9 @@ use socket2::{Domain, Socket, Type};
 use super::free_addr;
 use crate::harness::asking::reply_text;
 use crate::harness::cluster::{Cluster, member_with, signal};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::text;
 
-const CALM: &[&str] = &["--cluster-lease-time", "3000"];
 /// Enough that each of three nodes gets some.
 const CLIENTS: usize = 48;
 
@@ -40,7 +40,7 @@ fn port(node: &Server) -> String {
 /// Each node named itself. Redisson asks any sentinel every second, and took each other answer for a failover.
 #[test]
 fn every_reply_of_every_sentinel_has_the_same_master() {
-    let cluster = Cluster::start_with(3, CALM);
+    let cluster = Cluster::start_with(3, &[LONG_LEASE]);
     let sentinel = free_addr();
     assert_eq!(
         reply_text(&mut cluster.nodes[0].connect(), &format!("CONFIG SET sentinel-port {}", sentinel.port())),
@@ -71,7 +71,7 @@ fn every_reply_of_every_sentinel_has_the_same_master() {
 
 #[test]
 fn clients_move_when_their_master_goes_and_not_when_a_node_comes() {
-    let mut cluster = Cluster::start_with(3, CALM);
+    let mut cluster = Cluster::start_with(3, &[LONG_LEASE]);
     let sentinel = cluster.nodes[0].resp_addr();
     let gone = port(&cluster.nodes[2]);
     let first = masters(sentinel);
@@ -97,7 +97,7 @@ fn clients_move_when_their_master_goes_and_not_when_a_node_comes() {
     }
 
     signal(&victim, "CONT");
-    let newcomer = member_with(Some(&cluster.nodes[0]), CALM);
+    let newcomer = member_with(Some(&cluster.nodes[0]), &[LONG_LEASE]);
     cluster.nodes.extend([victim, newcomer]);
     cluster.settle(4);
     for node in &cluster.nodes {

@@ -3,6 +3,7 @@
 use super::play;
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{Cluster, SETTLES, member_with, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::{Server, TempDir};
@@ -58,7 +59,7 @@ mod long {
     #[test]
     fn sessions_and_locks_outlast_a_move_and_a_failover_and_an_outage_fails_the_page() {
         const PAGES: u64 = 150;
-        let calm = ["--cluster-lease-time", "2000"];
+        let calm = [MODERATE_LEASE];
         let (mut cluster, mut model) = (Cluster::start_with(2, &calm), vec![None; 60]);
         let addr = open_port(&cluster.nodes[0]);
         let mut sites = [Site::connect(addr)];

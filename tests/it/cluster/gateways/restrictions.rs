@@ -6,6 +6,7 @@ use shoal_testkit::{Server, TempDir};
 use super::{converse, gateway, gateway_of};
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, member_with};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::{self, eventually};
 
 const RENAMES: [&str; 6] = ["--rename-command", "FLUSHALL", "", "--rename-command", "DBSIZE", "count"];
@@ -47,8 +48,7 @@ fn a_gateway_follows_the_restrictions_of_the_nodes_as_they_change() {
     let dir = TempDir::new().expect("a directory");
     let logins = dir.join("logins");
     std::fs::write(&logins, "app:word\n").expect("written");
-    let mut cluster =
-        Cluster::start_with(2, &["--memcached-flush-all", "no", "--cluster-lease-time", "2000"]);
+    let mut cluster = Cluster::start_with(2, &["--memcached-flush-all", "no", MODERATE_LEASE]);
     let gateway = gateway(&cluster, &[]);
     let mut stranger = gateway.connect_memcached();
     assert_eq!(stranger.line("set key 0 0 1\r\n1").expect("a reply"), "STORED\r\n");

@@ -9,10 +9,11 @@ use super::{converse, gateway, next};
 use crate::harness::asking::says;
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::slow_way::{Speed, distant};
 use crate::migration::warm::{await_sync, redis};
 
-const CALM: [&str; 4] = ["--cluster-lease-time", "2000", "--upstream-timeout", "8000"];
+const CALM: [&str; 3] = [MODERATE_LEASE, "--upstream-timeout", "8000"];
 
 /// Runs `step` with rising numbers, before, while and after the first node fails over. Returns how often it has run.
 fn across_failover(cluster: &mut Cluster, mut step: impl FnMut(u64) + Send) -> u64 {

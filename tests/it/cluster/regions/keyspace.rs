@@ -3,6 +3,7 @@
 use super::while_keys_move;
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, member_with};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
@@ -50,9 +51,8 @@ mod long {
     /// written after they had seen the keys go.
     #[test]
     fn a_flush_removes_each_key_once_while_keys_move() {
-        const PATIENT: [&str; 2] = ["--cluster-lease-time", "5000"];
-        let cluster = Cluster::start_with(3, &PATIENT);
-        let witness = member_with(Some(&cluster.nodes[0]), &[PATIENT, ["--witness", "yes"]].concat());
+        let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
+        let witness = member_with(Some(&cluster.nodes[0]), &[LONGEST_LEASE, "--witness", "yes"]);
         cluster.await_that("the witness does not join", || says(&mut witness.connect(), "DBSIZE") == ":0");
         let nodes = Vec::from_iter(cluster.nodes.iter().chain([&witness]));
         let flush = |db: usize, client: &mut Client, turn: i64| {

@@ -4,6 +4,7 @@ use super::{CREATE, count, fill};
 use crate::commands::keyspace::info;
 use crate::harness::asking::ask;
 use crate::harness::cluster::{Cluster, SETTLES};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{self, eventually, eventually_within, text};
 use crate::limits::capped;
 use crate::scripting::scripts::pipeline;
@@ -200,7 +201,7 @@ fn a_search_ends_with_its_client_even_in_a_transaction() {
 
 #[test]
 fn a_search_ends_at_all_nodes_when_its_client_hangs_up_or_is_killed() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let endless = assert_searches_end(&cluster.nodes[0]);
     let (mut killed, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
     let id = ask(&mut killed, "CLIENT ID").int().expect("a number");
@@ -266,5 +267,5 @@ fn timeouts_are_obeyed_on_one_node() {
 
 #[test]
 fn timeouts_are_obeyed_on_three_nodes() {
-    assert_timeouts_are_obeyed(&Cluster::start_with(3, &["--cluster-lease-time", "5000"]).nodes[0]);
+    assert_timeouts_are_obeyed(&Cluster::start_with(3, &[LONGEST_LEASE]).nodes[0]);
 }

@@ -1,9 +1,10 @@
 //! The sweep looks only at costs. These tests check the results of requests that have a cheaper way because of it.
 
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::text;
 
-const CALM: [&str; 4] = ["--workers", "1", "--cluster-lease-time", "5000"];
+const CALM: [&str; 3] = ["--workers", "1", LONGEST_LEASE];
 
 /// Replicas were sent the whole string when PFCOUNT cached its count, or ITEM.UNLOCK set a lifetime or tags.
 #[test]

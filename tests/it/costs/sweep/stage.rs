@@ -11,6 +11,7 @@ use super::shape::Shape;
 use super::values::{self, split};
 use crate::costs::{Meter, Traffic};
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{node, text};
 
 /// The slow log is off, as the report of a script has the arguments of its slow commands. A read from a copy would hide what it costs to forward one.
@@ -19,8 +20,7 @@ pub const CALM: &[&str] = &[
     "primary",
     "--workers",
     "1",
-    "--cluster-lease-time",
-    "5000",
+    LONGEST_LEASE,
     "--region-auto",
     "no",
     "--slowlog-log-slower-than",

@@ -4,9 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 
 use super::*;
 use crate::harness::cluster::{key_at, member_with, signal};
-
-/// No node fails unless a test ends it.
-pub(super) const CALM: &[&str] = &["--cluster-lease-time", "3000"];
+use crate::harness::leases::{LONG_LEASE, LONGEST_LEASE};
 
 /// Waits, as the manual says, until `follower` has all that `node` has been written.
 pub(super) fn await_offset(node: &Server, follower: &Server) {
@@ -45,7 +43,7 @@ fn stalled_replica(node: &Server) -> (impl Sized + use<>, String) {
 #[test]
 fn an_application_moves_to_three_nodes_and_back_without_a_lost_write() {
     let Some(redis) = source("redis-server-8", &[]) else { return };
-    let (cluster, load) = (Cluster::start_with(3, CALM), Load::start(&redis));
+    let (cluster, load) = (Cluster::start_with(3, &[LONG_LEASE]), Load::start(&redis));
     let node = &cluster.nodes[1];
     follow(node, &redis);
     await_info(node, "master_link_status", "up");
@@ -250,11 +248,11 @@ mod long {
     #[test]
     fn a_follower_stays_current_through_moves_regions_and_a_failover() {
         let Some(valkey) = source("valkey-server", &[]) else { return };
-        let mut cluster = Cluster::start_with(3, CALM);
+        let mut cluster = Cluster::start_with(3, &[LONG_LEASE]);
         let load = Load::start(&cluster.nodes[0]);
         follow(&valkey, &cluster.nodes[0]);
         await_info(&valkey, "master_link_status", "up");
-        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), CALM));
+        cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &[LONG_LEASE]));
         cluster.settle(4);
         assert_eq!(ask_node(&cluster.nodes[1], "CLUSTER REGION ADD 0 list"), "+OK");
         load.go_on();
@@ -294,7 +292,7 @@ mod long {
     fn a_follower_shows_no_half_of_many_concurrent_transactions() {
         let Some(redis) = source("redis-server", &[]) else { return };
         // A region would bring the keys to one node.
-        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--region-auto", "no"]);
+        let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--region-auto", "no"]);
         let node = &cluster.nodes[0];
         let stop = Arc::new(AtomicBool::new(false));
         let mut writers = Vec::new();

@@ -4,10 +4,10 @@
 //! lacks. The log that followed it alters, drops and adds some, and ends with the alias `end`.
 
 use super::faults::{following, following_port, full_sync, scripted};
-use super::followers::CALM;
 use super::*;
 use crate::commands::modules::expect;
 use crate::harness::disk::Host;
+use crate::harness::leases::LONG_LEASE;
 use shoal_testkit::resp::encode;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -243,7 +243,7 @@ fn a_restore_adds_the_indexes_whose_names_are_free() {
 
 #[test]
 fn a_standby_has_the_indexes_of_its_source_after_each_kind_of_flush() {
-    let (site, standby) = (Cluster::start_with(2, CALM), Cluster::start_with(2, CALM));
+    let (site, standby) = (Cluster::start_with(2, &[LONG_LEASE]), Cluster::start_with(2, &[LONG_LEASE]));
     let (writer, reader) = (&site.nodes[1], &standby.nodes[1]);
     run(writer, SAVED);
     run(writer, &["CACHE SET pages db=3", "SELECT 3", "FT.CREATE third SCHEMA t TAG", "HSET gone t x"]);

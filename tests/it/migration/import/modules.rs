@@ -4,11 +4,11 @@
 //! after that, and a rewritten log of its filters alone.
 
 use super::faults::{following, following_port, full_sync, scripted};
-use super::followers::CALM;
 use super::*;
 use crate::commands::modules::{expect, fill};
 use crate::harness::cluster::key_at;
 use crate::harness::disk::Host;
+use crate::harness::leases::LONG_LEASE;
 use shoal_testkit::resp::encode;
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/samples/redis-8.8-modules");
@@ -141,7 +141,7 @@ fn a_source_without_psync_is_asked_for_new_items() {
 fn a_standby_gets_the_large_values_of_all_nodes_and_a_redis_without_modules_gets_none() {
     let Some(redis) = source("redis-server", &[]) else { return };
     let (cluster, standby) =
-        (Cluster::start_with(2, &[CALM, &["--repl-modules", "no"]].concat()), harness::node(&[]));
+        (Cluster::start_with(2, &[LONG_LEASE, "--repl-modules", "no"]), harness::node(&[]));
     let node = &cluster.nodes[0];
     for own in &cluster.nodes {
         fill(&mut node.connect(), &key_at(own, "doc"), &key_at(own, "filter"));

@@ -9,6 +9,7 @@ use super::{LIBRARY, assert_same, await_info, await_that, cut_over, follow, info
 use crate::harness;
 use crate::harness::asking::ask_node;
 use crate::harness::disk::Host;
+use crate::harness::leases::MODERATE_LEASE;
 
 const LOG: [&str; 2] = ["--appendonly", "yes"];
 const RULES: [&str; 2] = ["--save", "900 1"];
@@ -31,7 +32,7 @@ fn restart(old: &mut Server, args: &[&str]) -> Server {
 
 /// Starts `size` nodes with these directives, as a cluster if they are several.
 pub(super) fn hosts(size: usize, args: &[&str]) -> Option<Vec<Host>> {
-    let args = [args, &["--cluster-lease-time", "2000"]].concat();
+    let args = [args, &[MODERATE_LEASE]].concat();
     let mut hosts: Vec<Host> = (0..size).map(|_| Host::new(&args)).collect::<Option<_>>()?;
     let seed = hosts[0].place.addr.to_string();
     hosts[1..].iter_mut().for_each(|host| host.args.extend(["--join".into(), seed.clone()]));

@@ -1,10 +1,11 @@
 //! One Shoal site that follows another.
 
-use super::followers::{CALM, fill, syncs};
+use super::followers::{fill, syncs};
 use super::restarts::hosts;
 use super::*;
 use crate::harness::cluster::{Writer, assert_nothing_lost};
 use crate::harness::disk::Host;
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::slow_way::{SlowWay, Speed};
 
 const ONE_WAY: Duration = Duration::from_millis(40);
@@ -96,7 +97,7 @@ mod long {
 
     #[test]
     fn a_distant_standby_outlasts_cuts_and_takes_over_when_its_site_is_killed() {
-        let (site, standby) = (Cluster::start_with(3, CALM), Cluster::start_with(3, CALM));
+        let (site, standby) = (Cluster::start_with(3, &[LONG_LEASE]), Cluster::start_with(3, &[LONG_LEASE]));
         let (node, speed) = (&site.nodes[0], Speed::new(ONE_WAY));
         let (way, load) = (SlowWay::to(node.resp_addr().port(), &speed), Load::start(&site.nodes[1]));
         assert_eq!(ask_node(&standby.nodes[0], &format!("REPLICAOF 127.0.0.1 {}", way.port)), "+OK");
@@ -130,7 +131,7 @@ mod long {
 
     #[test]
     fn a_standby_goes_to_another_node_when_its_own_is_lost() {
-        let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
+        let (mut site, standby) = (Cluster::start_with(3, &[LONG_LEASE]), harness::node(&[]));
         let own = format!("REPLICAOF 127.0.0.1 {}", site.nodes[2].resp_addr().port());
         assert!(ask_node(&site.nodes[0], &own).contains("one of its cluster"));
         ask_node(&site.nodes[0], "SET early 1");
@@ -176,7 +177,7 @@ mod long {
 
     #[test]
     fn a_standby_keeps_its_keys_when_the_site_loses_partitions() {
-        let mut site = Cluster::start_with(3, CALM);
+        let mut site = Cluster::start_with(3, &[LONG_LEASE]);
         let standby = harness::node(&[]);
         fill(&mut site.nodes[0].connect(), 100, 1);
         assert_eq!(ask_node(&site.nodes[0], "CLUSTER COPIES 1"), "+OK");
@@ -193,7 +194,7 @@ mod long {
 
     #[test]
     fn a_standby_takes_over_from_a_site_without_a_majority() {
-        let (mut site, standby) = (Cluster::start_with(3, CALM), harness::node(&[]));
+        let (mut site, standby) = (Cluster::start_with(3, &[LONG_LEASE]), harness::node(&[]));
         follow(&standby, &site.nodes[0]);
         fill(&mut site.nodes[1].connect(), 100, 1);
         await_standby(&site.nodes[0], 1);
@@ -209,10 +210,14 @@ mod long {
     #[test]
     fn a_standby_with_the_same_limits_holds_a_site_that_evicts() {
         let full = [
-            CALM,
-            &["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru", "--import-allow-eviction", "yes"],
-        ]
-        .concat();
+            LONG_LEASE,
+            "--maxmemory",
+            "24mb",
+            "--maxmemory-policy",
+            "allkeys-lru",
+            "--import-allow-eviction",
+            "yes",
+        ];
         let (site, standby) = (Cluster::start_with(3, &full), Cluster::start_with(3, &full));
         let mut client = site.nodes[0].connect();
         client.line("CACHE SET pages db=1 maxmemory=2mb").expect("a reply");

@@ -6,6 +6,7 @@ use shoal_testkit::resp::Client;
 use super::{assert_has, assert_same_replies, key_at, pipeline, proxy, servers, upstream};
 use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{self, eventually, text};
 
 /// The text of a subscriber's next message.
@@ -145,7 +146,7 @@ fn messages_avoid_a_dead_server() {
 
 #[test]
 fn members_that_share_their_messages_are_heard_once() {
-    let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000"]);
+    let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
     let lone = [(); 2].map(|()| harness::node(&[]));
     let node = proxy(&upstream(&upstream("redis", &cluster.nodes), &lone), &[]);
     let mut subscriber = node.connect();

@@ -8,12 +8,12 @@ use super::relay::{Mode, Relay};
 use super::{await_sync, contents, evict, figure, redis, run};
 use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
-const DIRECTIVES: [&str; 6] =
-    ["--upstream-timeout", "150", "--cluster-lease-time", "3000", "--region-auto", "no"];
+const DIRECTIVES: [&str; 5] = ["--upstream-timeout", "150", LONG_LEASE, "--region-auto", "no"];
 const KEYS_OF_A_TYPE: usize = 5;
 /// `#` is the number of a key, and `$` a value, which may be long enough to be copied in steps.
 const REQUESTS: &[&str] = &[

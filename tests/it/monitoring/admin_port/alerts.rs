@@ -10,6 +10,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 use super::metrics::{path, promtool};
 use super::{Http, cluster, node, run};
 use crate::harness::cluster::{Cluster, signal};
+use crate::harness::leases::LONG_LEASE;
 
 const RULES: &str = "conf/prometheus-alerts.yml";
 const CASES: &str = "tests/it/monitoring/admin_port/alerts.yml";
@@ -113,7 +114,7 @@ mod long {
 
     #[test]
     fn the_memory_that_is_said_to_be_at_risk_has_no_room_for_a_lost_nodes_copies() {
-        let (mut cluster, all) = cluster(&["--cluster-lease-time", "3000", "--maxmemory", "60mb"]);
+        let (mut cluster, all) = cluster(&[LONG_LEASE, "--maxmemory", "60mb"]);
         let mut client = cluster.nodes[0].connect();
         // A node that stalls may fail a request.
         let mut write = |cluster: &Cluster, keys: std::ops::Range<usize>| {

@@ -5,13 +5,14 @@ use serde_json::{Value as Json, json};
 use super::{cluster, list, node, run};
 use crate::harness::cluster::key_at;
 use crate::harness::eventually;
+use crate::harness::leases::LONGEST_LEASE;
 
 /// A key that must stay text, and how it is shown.
 const ODD: (&[u8], &str) = (b"<b>\"\xff\n\\", "<b>\"\\xff\\n\\\\");
 
 #[test]
 fn one_node_shows_and_steers_all() {
-    let directives = ["--cluster-lease-time", "5000", "--cache", "pages", "db=1", "maxmemory=8mb"];
+    let directives = [LONGEST_LEASE, "--cache", "pages", "db=1", "maxmemory=8mb"];
     let quiet = ["--slowlog-log-slower-than", "60000000"];
     let (cluster, [http, ..]) = cluster(&[&directives[..], &quiet].concat());
     let last = &cluster.nodes[2];

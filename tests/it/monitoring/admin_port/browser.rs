@@ -4,6 +4,7 @@ use serde_json::{Value as Json, json};
 
 use super::{Http, cluster, list, node, run};
 use crate::harness::cluster::key_at;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{self, eventually};
 
 /// The keys on all pages of a search.
@@ -29,7 +30,7 @@ fn names(http: &Http, query: &str) -> Vec<String> {
 
 #[test]
 fn keys_of_all_nodes_are_found_by_pattern_and_tag() {
-    let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "5000", "--cache", "pages", "db=1"]);
+    let (cluster, [http, ..]) = cluster(&[LONGEST_LEASE, "--cache", "pages", "db=1"]);
     let last = &cluster.nodes[2];
     let far = key_at(last, "far");
     let many: String = (0..1200).map(|n| format!(" key:{n} 1 {{together}}{n} 1")).collect();

@@ -8,6 +8,7 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use super::{Http, cluster, node, run};
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, text};
 
 const SETQ: u8 = 0x11;
@@ -40,7 +41,7 @@ fn write_in_vain(node: &Server, key: &str) {
 /// A full node refused memcached's clients, and no metric moved.
 #[test]
 fn refusals_count_alike_for_keys_of_this_node_and_of_another() {
-    let (cluster, all) = cluster(&["--cluster-lease-time", "5000"]);
+    let (cluster, all) = cluster(&[LONGEST_LEASE]);
     let here = &cluster.nodes[0];
     let keys = [0, 1].map(|at| key_at(&cluster.nodes[at], "key"));
     run(here, &["CACHE SET pages db=2", "CACHE SET sessions db=0 maxmemory=1mb policy=noeviction"]);

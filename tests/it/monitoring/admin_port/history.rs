@@ -4,13 +4,14 @@ use serde_json::{Value as Json, json};
 
 use super::{Http, cluster, list, run};
 use crate::harness::cluster::signal;
+use crate::harness::leases::MODERATE_LEASE;
 
 mod long {
     use super::*;
 
     #[test]
     fn what_a_node_went_through_is_known_after_it_is_forgotten() {
-        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "2000"]);
+        let (cluster, [http, ..]) = cluster(&[MODERATE_LEASE]);
         let (first, last) = (&cluster.nodes[0], &cluster.nodes[2]);
         let (address, mut client) = (last.resp_addr().to_string(), last.connect());
         run(first, &["ACL SETUSER ada on >a +cluster|status", "ACL SETUSER bob on >b +info +cluster|each"]);

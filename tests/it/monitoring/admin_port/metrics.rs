@@ -12,6 +12,7 @@ use shoal_testkit::{Server, TempDir};
 use super::{Http, cluster, node, run};
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
+use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::security::tls::Authority;
 
 pub(super) fn path(file: &str) -> String {
@@ -80,7 +81,7 @@ fn the_metrics_count_what_clients_do() {
 
 #[test]
 fn the_metrics_that_alerts_dashboard_and_manual_name_exist() {
-    let directives = ["--cluster-lease-time", "5000", "--cache", "pages", "db=1", "--appendonly", "yes"];
+    let directives = [LONGEST_LEASE, "--cache", "pages", "db=1", "--appendonly", "yes"];
     let (cluster, [http, ..]) = cluster(&directives);
     run(&cluster.nodes[1], &[&format!("SET {} 1 EX 1000", key_at(&cluster.nodes[0], "key"))]);
     cluster.nodes[0].connect().line("GET").expect("an error");
@@ -183,7 +184,7 @@ mod long {
 
     #[test]
     fn the_metrics_name_a_slow_node() {
-        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "2000"]);
+        let (cluster, [http, ..]) = cluster(&[MODERATE_LEASE]);
         let of = |name: &str, at: usize| {
             http.metric(&format!("{name}{{member=\"{}\"}}", cluster.nodes[at].resp_addr()))
         };

@@ -10,6 +10,7 @@ use shoal_testkit::memcache_binary::{self, Packet};
 use super::{Http, cluster, node, run};
 use crate::harness::aspnet::{Site, open_port};
 use crate::harness::cluster::{key_at, signal};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{eventually, text};
 
 /// How long a test lets requests wait.
@@ -88,7 +89,7 @@ mod long {
     /// A SET that waited two seconds for a failover showed as a millisecond.
     #[test]
     fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
-        let (cluster, [http, ..]) = cluster(&["--cluster-lease-time", "3000"]);
+        let (cluster, [http, ..]) = cluster(&[LONG_LEASE]);
         let here = &cluster.nodes[0];
         let [near, far] = [0, 2].map(|at| key_at(&cluster.nodes[at], "key"));
         let mut lines = vec![format!("BLPOP {near} {far} 0.2"), "WAIT 5 200".into()];

@@ -3,6 +3,7 @@
 use super::{ALWAYS, KEYS, Three};
 use crate::harness::asking::says;
 use crate::harness::disk::Host;
+use crate::harness::leases::LONGEST_LEASE;
 use shoal_testkit::TempDir;
 use std::fs;
 
@@ -31,8 +32,7 @@ mod long {
     fn nodes_that_start_without_their_volumes_cost_no_keys() {
         let Some(mut three) = Three::start_steady(ALWAYS) else { return };
         for _ in 0..2 {
-            three
-                .join(&[ALWAYS, &["--cluster-lease-time", "5000", "--cluster-report-stalls", "no"]].concat());
+            three.join(&[ALWAYS, &[LONGEST_LEASE, "--cluster-report-stalls", "no"]].concat());
         }
         three.await_status(0, &["5 up, 3 needed"], 5);
         let volumes = TempDir::new().expect("a directory");

@@ -5,11 +5,12 @@ use crate::commands::keyspace::info;
 use crate::harness::cluster::key_at;
 use crate::harness::disk::{Host, LOGGED};
 use crate::harness::eventually;
+use crate::harness::leases::LONGEST_LEASE;
 use crate::scripting::scripts::pipeline;
 use std::time::Duration;
 
 fn start() -> Option<Three> {
-    Three::start(&[LOGGED, &["--cluster-lease-time", "5000", "--region-auto", "no"]].concat())
+    Three::start(&[LOGGED, &[LONGEST_LEASE, "--region-auto", "no"]].concat())
 }
 
 fn syncs(host: &Host) -> usize {

@@ -2,11 +2,9 @@
 
 use super::*;
 use crate::harness::cluster::{Cluster, key_at, member_with};
+use crate::harness::leases::{LONG_LEASE, LONGEST_LEASE};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Command;
-
-/// These tests are not about failover.
-const PATIENT: [&str; 2] = ["--cluster-lease-time", "3000"];
 
 /// Has redis-cli fetch a file from `node` with `option`; `None` if it is not installed.
 fn fetched(node: &Server, option: &str) -> Option<TempDir> {
@@ -23,8 +21,8 @@ fn fetched(node: &Server, option: &str) -> Option<TempDir> {
 #[test]
 fn a_node_that_cannot_save_is_named() {
     let lost = directory();
-    let first = member_with(None, &[&PATIENT[..], &["--enable-protected-configs", "yes"]].concat());
-    let second = member_with(Some(&first), &PATIENT);
+    let first = member_with(None, &[LONG_LEASE, "--enable-protected-configs", "yes"]);
+    let second = member_with(Some(&first), &[LONG_LEASE]);
     let cluster = Cluster { nodes: vec![first, second] };
     cluster.settle(2);
     assert_eq!(says(&mut cluster.nodes[0].connect(), &format!("CONFIG SET dir {}", lost.display())), "+OK");
@@ -40,8 +38,7 @@ fn a_node_that_cannot_save_is_named() {
 fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordinate() {
     let name = unusable_name();
     // Both fail, so that neither can take the other's partitions.
-    let cluster =
-        Cluster::start_with(2, &[&PATIENT[..], &["--save", "900 1", "--dbfilename", name.as_str()]].concat());
+    let cluster = Cluster::start_with(2, &[LONG_LEASE, "--save", "900 1", "--dbfilename", name.as_str()]);
     let (one, other) = (key_at(&cluster.nodes[0], "a"), key_at(&cluster.nodes[0], "b"));
     let mut client = cluster.nodes[1].connect();
     assert_eq!(says(&mut client, &format!("MSET {one} 1 {other} 2")), "+OK");
@@ -64,9 +61,9 @@ fn a_node_that_joins_keeps_its_snapshot_aside() {
     drop(alone);
     let backup = std::fs::read(dir.join("dump.rdb")).unwrap();
 
-    let first = member_with(None, &PATIENT);
+    let first = member_with(None, &[LONG_LEASE]);
     let path = dir.display().to_string();
-    let second = member_with(Some(&first), &[&PATIENT[..], &["--dir", path.as_str()]].concat());
+    let second = member_with(Some(&first), &[LONG_LEASE, "--dir", path.as_str()]);
     let cluster = Cluster { nodes: vec![first, second] };
     cluster.settle(2);
     assert_eq!(says(&mut cluster.nodes[1].connect(), "SAVE"), "+OK");
@@ -79,7 +76,7 @@ mod long {
 
     #[test]
     fn one_file_of_a_cluster_loads_in_redis_and_restores_the_cluster() {
-        let cluster = Cluster::start_with(3, &PATIENT);
+        let cluster = Cluster::start_with(3, &[LONG_LEASE]);
         let mut client = cluster.nodes[0].connect();
         write_all_types(&mut client);
         let alone = node(&[]);
@@ -97,9 +94,9 @@ mod long {
         assert!(cluster.nodes.iter().all(|node| !node.dir().join("dump.rdb").exists()));
         drop(cluster);
 
-        let first = member_with(None, &[&PATIENT[..], &["--dir", &dir.to_string_lossy()]].concat());
+        let first = member_with(None, &[LONG_LEASE, "--dir", &dir.to_string_lossy()]);
         loaded(&first);
-        let others = [(); 2].map(|()| member_with(Some(&first), &PATIENT));
+        let others = [(); 2].map(|()| member_with(Some(&first), &[LONG_LEASE]));
         let restored = Cluster { nodes: [first].into_iter().chain(others).collect() };
         restored.settle(3);
         // A client that takes no mark at the end is told the length.
@@ -114,7 +111,7 @@ mod long {
 
     #[test]
     fn no_snapshot_of_a_cluster_holds_half_of_a_transaction() {
-        let cluster = Cluster::start_with(3, &[&PATIENT[..], &["--rdb-key-save-delay", "200"]].concat());
+        let cluster = Cluster::start_with(3, &[LONG_LEASE, "--rdb-key-save-delay", "200"]);
         let nodes: Vec<&Server> = cluster.nodes.iter().collect();
         open_accounts(&mut nodes[0].connect());
         amid_transfers(&nodes, || {
@@ -143,7 +140,7 @@ mod long {
     /// While a slow client read one node's large value, the other nodes were asked nothing, and gave up after 90 seconds.
     #[test]
     fn the_other_nodes_wait_while_a_large_value_is_read_slowly() {
-        let cluster = Cluster::start_with(3, &["--cluster-lease-time", "5000", "--rdbcompression", "no"]);
+        let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--rdbcompression", "no"]);
         let elements = format!(" {}", "e".repeat(10_000)).repeat(100);
         for node in &cluster.nodes {
             let (mut client, line) = (node.connect(), format!("RPUSH {}{elements}", key_at(node, "large")));

@@ -2,11 +2,12 @@
 
 use super::{call, call_line, digest, fill, noise, reply};
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{node, text};
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
 
-const ARGS: [&str; 6] = ["--workers", "1", "--enable-debug-command", "yes", "--cluster-lease-time", "5000"];
+const ARGS: [&str; 5] = ["--workers", "1", "--enable-debug-command", "yes", LONGEST_LEASE];
 
 fn restore(client: &mut Client, key: &str, dump: &Value) {
     let request: [&[u8]; 5] = [b"RESTORE", key.as_bytes(), b"0", dump.text().expect("a dump"), b"REPLACE"];

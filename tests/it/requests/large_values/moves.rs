@@ -2,12 +2,13 @@
 
 use super::{PATIENCE, call, call_line, digest, fill, noise, reply};
 use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually_within, node, text};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 use std::path::Path;
 
-const ARGS: [&str; 6] = ["--workers", "1", "--enable-debug-command", "yes", "--cluster-lease-time", "5000"];
+const ARGS: [&str; 5] = ["--workers", "1", "--enable-debug-command", "yes", LONGEST_LEASE];
 
 fn logging(dir: &Path) -> (Server, Client) {
     let log = ["--dir", dir.to_str().unwrap(), "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];

@@ -2,6 +2,7 @@
 
 use super::{CLIENTS_PER_WORKER, figure};
 use crate::harness::cluster::Cluster;
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{node, raw, text};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
@@ -113,8 +114,7 @@ mod long {
         let start = |limit: &[&str]| {
             Cluster::start_with(
                 3,
-                &[limit, &["--workers", "4", "--gather-clients", "no", "--cluster-lease-time", "3000"]]
-                    .concat(),
+                &[limit, &["--workers", "4", "--gather-clients", "no", LONG_LEASE]].concat(),
             )
         };
         for by in [By::Set, By::Transaction] {

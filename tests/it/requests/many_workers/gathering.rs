@@ -2,6 +2,7 @@
 
 use super::figure;
 use crate::harness::cluster::{Cluster, joined_by, key_at, member_with};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{eventually, text};
 use crate::scripting::scripts::pipeline;
 use crate::security::tls::{Authority, tunnel};
@@ -12,7 +13,7 @@ use std::cell::Cell;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-const DIRECTIVES: [&str; 4] = ["--workers", "8", "--cluster-lease-time", "3000"];
+const DIRECTIVES: [&str; 3] = ["--workers", "8", LONG_LEASE];
 
 fn await_workers(client: &mut Client, count: usize) {
     eventually(&format!("{count} workers are in use"), || figure(client, "shoal_workers_in_use") == count);
@@ -156,8 +157,7 @@ mod long {
     /// The messages between the nodes for requests of many clients that arrive together. `None` if one has lost its core for so
     /// long that its command counts as slow, which makes all clients leave their host.
     fn messages(workers: &str, request: &str) -> Option<i64> {
-        let directives =
-            ["--workers", workers, "--cluster-lease-time", "3000", "--slowlog-log-slower-than", "30000"];
+        let directives = ["--workers", workers, LONG_LEASE, "--slowlog-log-slower-than", "30000"];
         let cluster = Cluster::start_with(3, &directives);
         let mut clients = crowd(&cluster.nodes[0], 128);
         let mut after_rounds = |rounds: usize| -> i64 {

@@ -7,6 +7,7 @@ use shoal_testkit::server::free_port;
 
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::{self, text};
 use crate::security::tls::{Authority, tunnel};
 
@@ -80,7 +81,7 @@ fn a_client_is_told_addresses_of_the_kind_that_it_uses() {
 
 #[test]
 fn nodes_send_clients_to_what_the_others_announce() {
-    let mut cluster = Cluster::start_with(3, &["--cluster-view", "cluster", "--cluster-lease-time", "3000"]);
+    let mut cluster = Cluster::start_with(3, &["--cluster-view", "cluster", LONG_LEASE]);
     // Of the nodes on a client's machine, the one with the lowest port is its master.
     cluster.nodes.sort_by_key(|node| node.resp_addr().port());
     let get = format!("GET {}", key_at(&cluster.nodes[1], "key"));

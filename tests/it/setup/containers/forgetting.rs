@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use crate::harness::cluster::{SETTLES, signal};
 use crate::harness::disk::Host;
+use crate::harness::leases::LONG_LEASE;
 use crate::harness::text;
 
 const KEYS: usize = 400;
 /// Leases are long, so that a node which other tests keep waiting is not forgotten, too.
-const TIMES: &[&str] = &["--cluster-forget-timeout", "1", "--cluster-lease-time", "3000"];
+const TIMES: &[&str] = &["--cluster-forget-timeout", "1", LONG_LEASE];
 
 struct Hosts(Vec<Host>);
 
