@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(taken(0), 0);
     }
 
-    /// A request for a petabyte was refused, but stayed counted, and all keys were evicted for it.
+    /// If a refused request for a petabyte stayed counted, all keys would be evicted for it.
     #[test]
     fn an_allocation_that_fails_is_not_counted() {
         let allocator = Counting(std::alloc::System);

@@ -207,7 +207,8 @@ mod tests {
         }
     }
 
-    /// In a busy cluster there was no moment at which no member relied on hint holders, so a dead one stayed.
+    /// A busy cluster may have no moment at which no member relies on hint holders, so the removal of a dead one must
+    /// not wait for that.
     #[test]
     fn a_dead_hint_holder_goes_before_the_plan_goes_on_although_members_rely_on_the_others_in_turns() {
         let (mut map, mut steps) = (Metadata::default(), Steps::default());

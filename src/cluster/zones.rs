@@ -131,7 +131,7 @@ mod tests {
         map
     }
 
-    /// Voters and hint holders were chosen by their names, and copies that had been made in one zone stayed there.
+    /// Voters and hint holders must be chosen by their zones, and copies that were made within one zone must move.
     #[test]
     fn any_of_three_zones_may_be_lost_in_whichever_order_the_nodes_have_joined() {
         for (zones, copies, max_bytes, voting) in [

@@ -358,7 +358,6 @@ mod tests {
         std::str::from_utf8(&reply[1..len - 2]).unwrap().parse().unwrap()
     }
 
-    /// A request waited for the slow requests of all connections that had come before it.
     #[test]
     fn a_quick_request_overtakes_a_backlog_of_slow_ones() {
         with_clients(3 * MAX_MEMBERS, async |mut clients| {
@@ -372,7 +371,7 @@ mod tests {
         });
     }
 
-    /// Clients that were woken together all ran before the worker looked at its sockets.
+    /// When many clients are woken together, the worker must look at its sockets before all of them have run.
     #[test]
     fn new_input_is_served_between_the_slow_requests_of_woken_clients() {
         with_clients(3 * MAX_MEMBERS, async |mut clients| {

@@ -192,8 +192,8 @@ mod tests {
         assert!((inner_ns - off..=outer_ns + off).contains(&passed_ns), "{inner_ns} {passed_ns} {outer_ns}");
     }
 
-    /// Two clocks that were set at different moments of a millisecond differed by a millisecond, so a key
-    /// that one worker gave 100 s had 100,001 ms to live for another.
+    /// Two clocks may be set at different moments of a millisecond. If they differed, a key that one worker gives 100 s
+    /// would have 100,001 ms to live for another.
     #[test]
     fn clocks_set_at_different_moments_agree() {
         let mut clocks: Vec<Clock> = Vec::new();

@@ -109,8 +109,7 @@ mod tests {
         String::from_utf8(merge(parts, &answers)).expect("text")
     }
 
-    /// Cache::Memcached::Fast ignores items that arrive out of order as if it had not asked for them: it saw
-    /// a third of a get.
+    /// Cache::Memcached::Fast ignores items that arrive out of order, as if it had not asked for them.
     #[test]
     fn items_come_in_the_order_of_their_keys() {
         let parts = [part("get a c b a\r\n", &[0, 2, 4, 5]), part("get x y\r\n", &[1, 3])];

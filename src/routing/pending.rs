@@ -332,8 +332,7 @@ mod tests {
     use crate::config::Config;
     use crate::state::State;
 
-    /// The node that served the key once refused requests longer than 512 MB, whatever the limit for clients
-    /// was.
+    /// The limit for clients may be above 512 MB, and the node that serves the key must accept as much.
     #[test]
     fn requests_up_to_the_client_limit_are_forwarded() {
         let mut request = Vec::new();

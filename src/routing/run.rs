@@ -203,7 +203,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A DEL that had found nothing left no record. Sent again, it could delete the key that had arrived since.
+    /// A DEL that finds nothing needs a record here. Sent again without one, it could delete the key that has arrived since.
     #[test]
     fn a_part_is_followed_by_a_key_from_another_database() {
         let state = State::new(Config::default(), 1, Default::default());

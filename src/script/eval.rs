@@ -245,7 +245,7 @@ mod tests {
         assert_eq!((scripts.len(), scripts.evicted), (KEPT, 2001 - KEPT as u64));
     }
 
-    /// All scripts had been used since the last one made room, and the one used last was dropped.
+    /// This also holds if all scripts have been used since the last one made room.
     #[test]
     fn the_script_used_longest_ago_makes_room() {
         let mut scripts = Scripts::default();

@@ -598,8 +598,8 @@ mod tests {
         static ENDED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// A client that was killed checked its connection before it sent a request, and found it still open: the
-    /// connection's worker had not got to it yet.
+    /// A killed client may check its connection before it sends a request. It must find it closed, even if the
+    /// connection's worker has not got to it yet.
     #[test]
     fn killed_client_is_disconnected_at_once() {
         let clients = Clients::default();

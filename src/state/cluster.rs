@@ -600,7 +600,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// When one of two such streams no longer needed its hint holders, they dropped the entries of both.
+    /// Otherwise, when one of the streams no longer needs its hint holders, they would drop the entries of both.
     #[test]
     fn streams_that_begin_at_the_same_time_have_different_numbers() {
         let cluster = Cluster::with_clock_by_hand();
@@ -610,8 +610,8 @@ mod tests {
         );
     }
 
-    /// A node died between the agreement on a region's step and the move of its keys. Requests for the step's partitions got
-    /// no reply until all other partitions were served again, which may take long.
+    /// A node may die between the agreement on a region's step and the move of its keys. The step's partitions then wait until
+    /// all others are served again, which may take long, and their requests must not go unanswered meanwhile.
     #[test]
     fn a_misfiled_partition_counts_as_unserved_while_any_other_is() {
         let state = crate::state::State::new(Default::default(), 1, Default::default());
@@ -622,8 +622,8 @@ mod tests {
         assert_eq!(state.cluster.route(&held), Route::Nowhere);
     }
 
-    /// Jedis asks for the map as soon as a node has died. As that still named the dead node, its next attempt
-    /// came up to nine seconds later.
+    /// Jedis asks for the map as soon as a node dies. If that still names the dead node, its next attempt comes up to
+    /// nine seconds later.
     #[test]
     fn a_silent_member_is_lost_for_a_second_to_a_node_with_a_lease() {
         let (cluster, second) = (Cluster::with_clock_by_hand(), 1_000_000_000);

@@ -314,8 +314,8 @@ mod tests {
         assert_eq!(trials((100..50_000).map(|item| vec![item, item + 1_000_000])), 0);
     }
 
-    /// Two keys of a queue whose hashes had the same place among the recent ones kept pushing each other out. So one queue
-    /// in twenty never got its region.
+    /// Two keys of a queue may have the same place among the recent hashes, as in one queue of twenty. They must not
+    /// keep pushing each other out.
     #[test]
     fn a_queue_is_a_candidate_whatever_its_hashes_are() {
         assert_eq!(trials((100..600).map(|job| vec![1 << 16, 2 << 16, 3 << 16, job << 16])), 1);

@@ -149,7 +149,7 @@ impl Drop for Anchor {
 mod tests {
     use super::*;
 
-    /// A node in warm mode took the Shoal behind it for restarted, as its start seemed to move into the next second.
+    /// If the start seemed to move into the next second, a node in warm mode would take the Shoal behind it for restarted.
     #[test]
     fn the_time_less_the_uptime_is_the_second_of_the_start() {
         for elapsed_ms in [0, 99, 100, 999, 1000, 1100] {

@@ -639,7 +639,6 @@ mod tests {
         assert!(drawn.iter().all(|&n| n.abs_diff(1000) < 160));
     }
 
-    /// In a table with 10 items left of a million, one item was drawn ten times as often as another.
     #[test]
     fn draws_from_a_nearly_empty_table_are_fair() {
         let mut table: Table<Box<[u8]>> = (0..100_000).map(item).collect();

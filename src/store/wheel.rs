@@ -270,8 +270,8 @@ mod tests {
         let (mut now, mut left) = (start, times.clone());
         while wheel.records() > 0 {
             now += rng.i64(1..2000 + (now - start) / 16);
-            // After the clock had been set forward and back, keys stored since then expired only once the
-            // clock had caught up.
+            // If the clock is set forward and back, keys that are stored afterwards must expire on time, and not only
+            // when the clock has caught up.
             if rng.u8(..16) == 0 {
                 now -= rng.i64(0..=(now - start) / 4);
                 let at_ms = now + rng.i64(0..2000);

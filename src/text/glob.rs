@@ -417,7 +417,7 @@ mod tests {
         assert!(glob_match(b"\\X", b"x", true));
     }
 
-    /// Redis once took exponential time for such patterns, with a recursive call per star.
+    /// A recursive call for each star would take exponential time for such patterns.
     #[test]
     fn many_stars_stay_cheap() {
         let text = vec![b'a'; 2000];
@@ -449,7 +449,7 @@ mod tests {
         }
     }
 
-    /// CONFIG GET read a class of 3 MB again for each directive.
+    /// CONFIG GET matches its pattern against each directive, and must not read a class of 3 MB again each time.
     #[test]
     fn long_elements_are_read_only_once() {
         let pattern = |filler: &str| format!("**{}[{}]", filler.repeat(999), filler.repeat(999));

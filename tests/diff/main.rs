@@ -70,7 +70,7 @@ fn three_nodes_run_scripts_and_transactions_as_redis_8_does() {
     compare_cluster(Reference::Redis8);
 }
 
-/// Commands on keys of several nodes lost the rules of caches: LMOVE to a deleted key dropped its element.
+/// The rules also hold for commands on keys of several nodes: LMOVE to a deleted key must not drop its element.
 #[test]
 fn three_nodes_follow_the_rules_of_caches_as_one_does() {
     let servers = caches::Servers::start(Path::new(env!("CARGO_BIN_EXE_shoal"))).expect("all servers start");
@@ -135,7 +135,7 @@ fn shoal_describes_its_commands_as_one_of_all_references_does() {
     compare_metadata(ALL, metadata::PARTS);
 }
 
-/// MGET and MSET had no tips, by which go-redis splits them among the nodes.
+/// go-redis splits MGET and MSET among the nodes by their tips.
 #[test]
 fn shoal_gives_the_tips_of_redis_8() {
     compare_metadata(REDIS_8, metadata::TIPS);

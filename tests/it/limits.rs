@@ -284,7 +284,7 @@ fn sighup_reopens_the_log() {
     assert_eq!(text(&node.connect().line("PING").unwrap()), "PONG");
 }
 
-/// A client that read its own cache right after the reply found the keys that it had flushed.
+/// Otherwise a client that reads its own cache right after the reply would find the keys that it has flushed.
 #[test]
 fn the_invalidation_for_a_flush_precedes_its_reply() {
     let (single, cluster) = (node(&[]), Cluster::start(2));
@@ -303,7 +303,7 @@ fn the_invalidation_for_a_flush_precedes_its_reply() {
     }
 }
 
-/// A snapshot made two copies of a stream's node.
+/// A snapshot must not copy a stream's node.
 #[test]
 fn a_snapshot_takes_no_memory_for_a_large_entry_of_a_stream() {
     let node = capped(1000, &[]);

@@ -359,7 +359,8 @@ mod long {
         play_written(&plans);
     }
 
-    /// The first once lost saved keys that had moved, and the second got older values of keys without replicas from a log.
+    /// In the first plan, saved keys must survive although they move. In the second, no log may bring back older values
+    /// of keys without replicas.
     #[test]
     fn files_lose_no_data() {
         play_written(&[

@@ -86,8 +86,8 @@ fn record(w: &mut World, key: usize, call: Call, asked: u64, reply: Option<&[u8]
     w.clients.keys[key].history.push(Op { call, asked, heard: reply.map(|reply| (w.now, reply.to_vec())) });
 }
 
-/// A node got a flush for two partitions while it served only one. It emptied that one and refused the request, which was
-/// sent again and again. So a single FLUSHALL removed a key three times, each time after a client had written it anew.
+/// A node may get a flush for two partitions while it serves only one. It refuses the request, which is sent again and
+/// again. If it emptied that one each time, a single FLUSHALL would remove keys that clients have written anew.
 #[test]
 fn a_flush_that_is_refused_removes_nothing() {
     let mut w = crate::start(Setting { nodes: 2, partitions: 2, ..Setting::of(1) }, Default::default());

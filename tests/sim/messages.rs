@@ -135,7 +135,7 @@ pub fn check(w: &mut World) {
     }
 }
 
-/// After a long pause, a node gave up a write, and discarded the message that followed it. But it replied that this had been delivered.
+/// After a long pause, a node gives up a write, and discards the message that follows it.
 #[test]
 fn a_message_that_is_discarded_is_not_acknowledged() {
     let mut discarded = 0;

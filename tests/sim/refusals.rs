@@ -45,8 +45,8 @@ fn lose(w: &mut World, at: usize) {
     checks::histories(w);
 }
 
-/// A node that was being given a copy paused while that partition was handed over, and then refused a late record. Its
-/// sender cut it off from all its partitions, and was killed a second later.
+/// A node that is being given a copy pauses while that partition is handed over, and then refuses a late record. Its
+/// sender must not cut it off from its other partitions, as it may die a second later.
 #[test]
 fn a_late_part_costs_no_copy() {
     let mut late = 0;

@@ -75,7 +75,7 @@ fn requests_before_the_confirmation_keep_the_order_of_their_key() {
     assert_eq!(scene.heard(), [1, 2, 3]);
 }
 
-/// The confirmation came before the release. So 3 waited behind 2, and 4 overtook both.
+/// If the confirmation came before the release, 3 would wait behind 2, and 4 would overtake both.
 #[test]
 fn requests_after_the_confirmation_keep_the_order_of_their_connection() {
     let mut scene = Scene::with_a_release_on_its_way();

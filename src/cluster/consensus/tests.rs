@@ -237,7 +237,7 @@ fn three_nodes_agree_and_a_killed_leader_is_replaced_with_nothing_lost() {
     });
 }
 
-/// A calm leader sent the library's heartbeats ten times a second, beside its proofs.
+/// A calm leader sends proofs anyway, so it need not also send the library's heartbeats ten times a second.
 #[test]
 fn a_calm_leader_sends_fewer_heartbeats_than_proofs() {
     run(async {
@@ -254,8 +254,8 @@ fn a_calm_leader_sends_fewer_heartbeats_than_proofs() {
     });
 }
 
-/// While a killed leader merely counted as silent, no replica could be removed from the in-sync set, and
-/// writes waited for replicas that were gone.
+/// Without a leader, no replica can be removed from the in-sync set. Writes would wait for replicas that are gone for
+/// as long as the killed leader merely counts as silent.
 #[test]
 fn a_leader_whose_process_is_gone_is_replaced_before_the_election_timeout() {
     run(async {
@@ -279,8 +279,7 @@ fn a_leader_whose_process_is_gone_is_replaced_before_the_election_timeout() {
     });
 }
 
-/// A leader whose answers came too late for leases remained the leader, as its messages did arrive, and no
-/// node served anything.
+/// The messages of such a leader do arrive, but its answers come too late for leases. While it leads, no node serves anything.
 #[test]
 fn a_leader_that_is_too_far_away_is_replaced() {
     run(async {
@@ -295,8 +294,8 @@ fn a_leader_that_is_too_far_away_is_replaced() {
     });
 }
 
-/// Votes were refused until the library's lease for the dead leader had ended, and writes waited for replicas
-/// that were gone.
+/// Members must vote before the library's lease for the dead leader ends, as writes wait for replicas that are gone
+/// until there is a new leader.
 #[test]
 fn a_leader_whose_process_is_gone_is_replaced_before_its_lease_has_ended() {
     run(async {
@@ -359,7 +358,7 @@ fn a_minority_commits_nothing_and_is_corrected() {
     });
 }
 
-/// Raft gives each message little time. All that a returning node lacked was sent in one, which took longer.
+/// Raft gives each message little time, so all that a returning node lacks must not be sent in one.
 #[test]
 fn a_member_that_lacks_large_changes_catches_up() {
     run(async {

@@ -59,8 +59,8 @@ fn silent_member_is_marked_down_and_up_again_once_heard() {
     assert_eq!(leader.wants(&map, late + MS), [Change::Up { node: 2, incarnation: 20 }, counted]);
 }
 
-/// A silent node was heard from again while the change that marked it down was pending, and was granted a
-/// lease. It then served partitions that another node had taken over.
+/// A silent node may be heard from again while the change that marks it down is pending. With a lease, it would serve
+/// partitions that another node takes over.
 #[test]
 fn member_about_to_be_marked_down_gets_no_lease() {
     let (map, mut leader) = (cluster(2), Leader::default());
@@ -74,8 +74,8 @@ fn member_about_to_be_marked_down_gets_no_lease() {
     assert!(leader.wants(&map, late + 50 * MS).contains(&Change::Down(2)));
 }
 
-/// A node that was stopped had announced it and exited. Because it had been heard from just before the
-/// announcement, it was marked up again, given copies, and then found to be silent.
+/// A node that announces its stop has been heard from just before. If that marked it up again, it would be given copies
+/// after it has exited.
 #[test]
 fn leaving_member_is_not_marked_up_again() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -86,7 +86,7 @@ fn leaving_member_is_not_marked_up_again() {
     assert!(leader.wants(&map, 1002 * MS).is_empty());
 }
 
-/// A node that had died was given copies until it counted as silent, and was cut off again and again.
+/// A node may be dead before it is marked down. Copies that it is given meanwhile would be cut off again and again.
 #[test]
 fn silent_member_is_given_no_copies() {
     let (map, mut leader) = (cluster(3), Leader::default());
@@ -102,8 +102,7 @@ fn silent_member_is_given_no_copies() {
     assert_eq!(leader.wants(&map, late), []);
 }
 
-/// A node that was repeatedly restarted without its disk left a member behind each time, which an
-/// administrator had to remove.
+/// Otherwise each restart without a disk would leave a member behind for an administrator to remove.
 #[test]
 fn replaced_member_at_the_same_address_is_removed() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -134,7 +133,7 @@ fn replaced_member_at_the_same_address_is_removed() {
     assert!(!look(&map, 3000 + lost_ms, 3100 + lost_ms).contains(&Change::Leave(2)));
 }
 
-/// A node stayed in the Raft group forever if it, or the leader, died while it joined or left.
+/// A node or the leader may die while the node joins or leaves. The node must not stay in the Raft group for ever.
 #[test]
 fn a_learner_that_is_no_member_is_removed_after_a_while() {
     let (map, mut leader) = (cluster(2), Leader::default());
@@ -147,8 +146,7 @@ fn a_learner_that_is_no_member_is_removed_after_a_while() {
     assert_eq!(leader.stranger(&map, &learners, 4 * MS + STRANGER_TIMEOUT_NS), None);
 }
 
-/// A leader that one member could not reach gave up that member's data, although the member was alive and had
-/// the only copy.
+/// A member that the leader cannot reach may be alive, and have the only copy.
 #[test]
 fn the_last_copy_is_not_given_up_while_its_node_runs() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -167,10 +165,10 @@ fn the_last_copy_is_not_given_up_while_its_node_runs() {
         })
     };
     assert!(!begins_anew(&[1, 2], &[], 1000, 2000 + lost_ms));
-    // A network that was cut for a minute cost the data of which all copies were on the smaller side.
+    // A network that is cut for a minute must not cost the data whose copies are all on the smaller side.
     let cut_off_ms = CUT_OFF_TIMEOUT_NS / MS;
     assert!(!begins_anew(&[2], &[], 2000 + lost_ms, cut_off_ms / 2));
-    // So did a firewall that rejected connections for 30 s.
+    // Nor must a firewall that rejects connections for 30 s.
     assert!(!begins_anew(&[2], &[1], cut_off_ms / 2, 100 + cut_off_ms));
     assert!(begins_anew(&[2], &[], 100 + cut_off_ms, 2100 + cut_off_ms));
 }
@@ -189,9 +187,8 @@ fn keys_that_may_not_be_evicted_wait_for_the_operator() {
     assert!(map.partitions.iter().all(|assignment| assignment.in_sync == [1]));
 }
 
-/// A leader that had been paused for longer than a lease lasts, and had not been replaced, had heard from no
-/// member and marked all of them down. A leader without a quorum proposed to mark all members down, itself
-/// included, and they were once it had a quorum.
+/// A leader that is paused for longer than a lease, and is not replaced, hears from no member, but must not mark them
+/// down for that. Nor may a leader without a quorum propose it: the proposal would pass once the quorum is back.
 #[test]
 fn a_leader_that_was_paused_or_alone_blames_nobody() {
     let (map, mut leader) = (cluster(2), Leader::default());
@@ -208,8 +205,8 @@ fn a_leader_that_was_paused_or_alone_blames_nobody() {
     assert!(leader.wants(&map, late).contains(&Change::Down(2)));
 }
 
-/// A node that had been paused was marked down, and up again when it was heard from. It was granted a lease
-/// before it had learned of either change, and served partitions that it no longer held.
+/// A paused node is marked down, and up again when it is heard from. With a lease before it knows of these changes, it
+/// would serve partitions that it no longer holds.
 #[test]
 fn returning_member_gets_no_lease_under_an_old_map() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -229,8 +226,8 @@ fn returning_member_gets_no_lease_under_an_old_map() {
     assert!(next.grant(&map, asker(&map, 2), 1011 * MS).is_ok());
 }
 
-/// A leader that lost an election and won another between two checks continued with its old state, although
-/// another leader had granted leases in the meantime.
+/// A leader may lose an election and win another between two checks. It must drop its old state, as another leader may
+/// have granted leases in between.
 #[test]
 fn another_term_is_another_start() {
     let (map, mut leader) = (cluster(2), Leader::default());
@@ -244,8 +241,8 @@ fn another_term_is_another_start() {
     assert!(!leader.wants(&map, late).contains(&Change::Down(2)));
 }
 
-/// A node whose disk hung went on under an old map: its writes waited for a replica that had been cut off, and no other
-/// node took over.
+/// A node whose disk hangs keeps an old map. With a lease, its writes would wait for a replica that has been cut off,
+/// and no other node would take over.
 #[test]
 fn member_that_stops_receiving_changes_gets_no_lease() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -293,15 +290,14 @@ fn an_odd_number_votes_and_the_living_first() {
     assert_eq!(choose_voters(&map, &set(&[1, 2, 3]), &set(&[4]), |node| node != 4), None);
     // A node without a log cannot vote yet.
     assert_eq!(choose_voters(&map, &set(&[1, 2, 3]), &set(&[]), all), None);
-    // In a cluster of five, a dead voter kept its vote, so that the next death stopped the cluster.
+    // In a cluster of five, a dead voter loses its vote, or the next death would stop the cluster.
     let mut map = cluster(5);
     map.apply(Change::Down(3));
     assert_eq!(choose_voters(&map, &set(&[1, 2, 3]), &set(&[4, 5]), all), Some(set(&[1, 2, 4])));
     map.apply(Change::Down(2));
     assert_eq!(choose_voters(&map, &set(&[1, 2, 4]), &set(&[3, 5]), all), Some(set(&[1, 4, 5])));
     assert_eq!(choose_voters(&map, &set(&[1, 2, 3, 4, 5]), &set(&[]), all), Some(set(&[1, 4, 5])));
-    // Two voters had died, but only a third one was marked down. The two were among the new voters, which could not
-    // agree to the change.
+    // Two voters are dead, but only a third one is marked down. New voters that include those two could not agree to the change.
     let mut map = cluster(5);
     map.apply(Change::Down(2));
     let all_five = set(&[1, 2, 3, 4, 5]);
@@ -314,8 +310,7 @@ fn an_odd_number_votes_and_the_living_first() {
     assert_eq!(choose_voters(&map, &set(&[1]), &set(&[2]), all), Some(set(&[2])));
 }
 
-/// A node that had just joined was marked down at once, since it had requested no lease since the leader's
-/// election, and then marked up again.
+/// A node that has just joined has requested no lease since the leader's election. That is no reason to mark it down.
 #[test]
 fn new_process_has_time_to_request_a_lease() {
     let (mut map, mut leader) = (cluster(2), Leader::default());
@@ -337,8 +332,8 @@ fn new_process_has_time_to_request_a_lease() {
     assert!([2, 3].iter().all(|node| changes.contains(&Change::Down(*node))), "{changes:?}");
 }
 
-/// A member that heard the leader's answers too late for a lease served nothing, but counted as alive, as its
-/// requests arrived: nobody took over its keys.
+/// The requests of such a member arrive, but it hears the answers too late for a lease. It serves nothing, so others
+/// must take over its keys.
 #[test]
 fn member_that_is_too_far_away_is_marked_down() {
     let (mut map, mut leader) = (cluster(3), Leader::default());

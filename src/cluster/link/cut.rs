@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(cuts([(0, 2000), (500, 2500)]), [false, true]);
     }
 
-    /// Under a CPU limit, links took each pause of 80 ms for a stall, and moved to other connections.
+    /// A CPU limit causes pauses of 80 ms. A link must not take them for stalls, and move to another connection.
     #[test]
     fn a_pause_before_a_write_does_not_count() {
         assert_eq!(owed([(0, 0), (85, 90), (95, 100), (105, 0)]), [0, 0, 10, 0]);

@@ -283,7 +283,7 @@ mod tests {
         append(&mut out, FIRST_BULK_KIND, 1, |out| out.resize(out.len() + CONTROL_LIMIT + 1, 0)).unwrap();
     }
 
-    /// Frames with a key of more than 4 GB were always refused.
+    /// A key may take more than 4 GB.
     #[test]
     fn a_frame_may_hold_more_than_32_bits_can_count() {
         let mut input = BytesMut::new();

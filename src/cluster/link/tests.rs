@@ -254,7 +254,7 @@ fn a_request_of_which_parts_are_missing_was_not_sent() {
     });
 }
 
-/// Each lease and each proof woke the thread once more, 10 ms after its answer.
+/// Otherwise each lease and each proof would wake the thread once more, 10 ms after its answer.
 #[test]
 fn the_last_answer_stops_the_probe() {
     run(async {
@@ -275,7 +275,7 @@ fn the_last_answer_stops_the_probe() {
     });
 }
 
-/// A message that was queued during declared chatter counted twice, and the bytes of work fell below zero.
+/// A message may be queued during declared chatter. If it counted twice, the bytes of work would fall below zero.
 #[test]
 fn chatter_counts_once() {
     run(async {
@@ -390,7 +390,7 @@ fn a_slow_reader_makes_requests_wait_and_memory_stays_bounded() {
     });
 }
 
-/// A replica was cut off because the link to it accepted no large record while a ping was queued.
+/// A link must accept a large record while a ping is queued, or its replica is cut off.
 #[test]
 fn large_frames_wait_for_each_other_alone() {
     run(async {
@@ -489,8 +489,7 @@ fn a_relayed_link_does_not_wait_long_for_a_silent_peer() {
     });
 }
 
-/// A peer that sent a single frame for longer than the silence limit heard nothing in the meantime, and ended
-/// the link.
+/// A single frame may take longer than the silence limit. Its sender ends the link unless it hears something meanwhile.
 #[test]
 fn receiver_of_a_long_frame_keeps_the_link_alive() {
     run(async {

@@ -64,8 +64,8 @@ fn a_silent_primary_is_followed_by_who_is_in_sync() {
     assert_eq!(metadata.partitions[0].in_sync, [2]);
 }
 
-/// One of two nodes died while the other one was paused. The paused one was found silent first, and the dead one kept
-/// the only claim to the data, which was given up after a while.
+/// One of two nodes dies while the other is paused, and the paused one is found silent first. The dead one must not
+/// keep the only claim to the data, which would be given up after a while.
 #[test]
 fn first_returning_node_has_the_data() {
     for order in [[1, 2], [2, 1]] {
@@ -82,7 +82,6 @@ fn first_returning_node_has_the_data() {
     }
 }
 
-/// A cluster founded by a witness never served any key.
 #[test]
 fn first_data_node_gets_the_partitions_of_a_founding_witness() {
     let mut metadata = Metadata::default();
@@ -105,7 +104,7 @@ fn a_joining_copy_is_never_promoted() {
     assert_eq!(metadata.primary(3), Some(1));
 }
 
-/// A partition had a complete copy, but its primary was gone: no node ever served it again.
+/// Otherwise no node would ever serve the partition again.
 #[test]
 fn a_copy_that_is_known_to_be_whole_when_its_primary_is_gone_takes_over() {
     let mut metadata = two();
@@ -133,9 +132,8 @@ fn a_node_that_comes_back_empty_owns_nothing_that_others_have() {
     assert_eq!(metadata.apply(stale), Outcome::Refused(Refusal::OldIncarnation));
 }
 
-/// A node was started, killed and started again. The leader to which the first process had announced itself
-/// was cut off, and the announcement was agreed on only after the second process had been admitted. From then
-/// on the second process counted as replaced, and never came back.
+/// A node is started, killed and started again. The announcement of its first process may be agreed on after the second
+/// is admitted, if the leader that has it is cut off. The second process must not count as replaced then.
 #[test]
 fn a_process_that_has_ended_replaces_none() {
     let mut metadata = copied();
@@ -186,9 +184,8 @@ fn a_member_with_the_last_copy_cannot_leave() {
     assert!(!metadata.partitions[0].involves(2));
 }
 
-/// A primary that had been paused reported that a copy was complete, which it had made before the pause. In
-/// the meantime that copy had been lost, and an empty one was started on the same node, in the same epoch.
-/// The new copy was counted as in sync and became primary, and the partition was empty.
+/// After a pause, a primary may report a copy as complete that has been lost since, while an empty one has begun on the
+/// same node in the same epoch. That one must not count as in sync, or the partition could end up empty.
 #[test]
 fn a_report_about_a_copy_that_was_given_up_is_refused() {
     let mut metadata = two();
@@ -203,8 +200,8 @@ fn a_report_about_a_copy_that_was_given_up_is_refused() {
     );
 }
 
-/// A report that a partition had been handed over came so late that the primary had been told to keep it and
-/// served it again: for a while there were two primaries.
+/// The report of a hand-over may arrive after the primary has been told to keep the partition, and serves it again.
+/// Accepting it would make two primaries.
 #[test]
 fn late_report_of_a_cancelled_hand_over_is_refused() {
     let mut metadata = copied();
@@ -283,8 +280,8 @@ fn check(metadata: &Metadata, now: &Assignment, then: &Assignment, change: &Chan
     }
 }
 
-/// A leader died before it reported that it had changed a setting. The change was proposed again, and
-/// overwrote what another client had set since.
+/// A leader may die before it reports a change of a setting, which is then proposed again. That must not overwrite what
+/// another client has set since.
 #[test]
 fn repeated_change_is_applied_once() {
     let mut metadata = Metadata::default();
@@ -350,7 +347,7 @@ fn draining_continues_after_a_short_silence() {
     assert!(metadata.takes_partitions(2));
 }
 
-/// One message from another node ended the process.
+/// Otherwise one message from another node could end the process.
 #[test]
 fn changes_nested_without_end_are_refused() {
     let nest = |change| Change::Once { node: 0, number: 0, change: Box::new(Change::Several(vec![change])) };

@@ -213,8 +213,7 @@ fn unavailable_partitions_do_not_block_other_copies() {
     }
 }
 
-/// Every second partition went to another node, so that clients saw a hundred ranges of slots, and half as
-/// many partitions again were handed over as necessary.
+/// Scattered partitions would show clients a hundred ranges of slots, and take half as many hand-overs again as necessary.
 #[test]
 fn joining_node_takes_its_share_in_few_ranges() {
     let mut metadata = cluster(1, 2);
@@ -239,7 +238,7 @@ fn joining_node_takes_its_share_in_few_ranges() {
     }
 }
 
-/// If some nodes had zones, copies were given up right after they had been made, forever.
+/// If only some nodes have zones, a plan must not keep giving up the copies that it has just made.
 #[test]
 fn plans_end_however_long_each_copy_takes() {
     for seed in 0..24 {
@@ -279,7 +278,7 @@ fn holdings(metadata: &Metadata) -> Vec<(usize, usize)> {
     metadata.members.keys().map(of).collect()
 }
 
-/// One small node made the large ones evict half of their keys.
+/// With equal shares, one small node would make the large ones evict keys for which they have room.
 #[test]
 fn partitions_are_placed_in_proportion_to_memory() {
     let cases: [(usize, &[u64], &[usize]); 5] = [

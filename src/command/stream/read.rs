@@ -427,8 +427,7 @@ mod tests {
     use super::*;
     use crate::store::types::stream::{Group, StreamLimits};
 
-    /// Each change of a stream used to rerun the requests of all waiting clients, even of those that had read
-    /// it to its end.
+    /// A change of a stream must not rerun the requests of waiting clients that have read it to its end.
     #[test]
     fn only_who_has_something_to_read_is_told_of_a_stream() {
         let mut stream = Stream::new();

@@ -359,7 +359,7 @@ mod tests {
     use crate::engine::table;
     use crate::store::entry::{Extras, Payload};
 
-    /// All keys were looked up in the database that was selected last.
+    /// A transaction may select several databases, and the last one does not hold for all its keys.
     #[test]
     fn queued_commands_find_expired_keys_in_their_own_database() {
         let state = State::new(Config::default(), 1, Default::default());

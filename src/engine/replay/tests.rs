@@ -86,9 +86,8 @@ fn take_refusal(client: &mut Client) -> (bool, bool) {
     (std::mem::take(&mut peer.refused), peer.strayed.take().is_some())
 }
 
-/// A node had lost a partition and regained it before a request reached it that was sent in its first epoch
-/// there. It ran the request, though the client had been told that the outcome was unknown, and others had
-/// written since.
+/// A node may lose a partition and regain it before a request from its first epoch there arrives. By then the client
+/// has been told that the outcome is unknown, and others may have written.
 #[test]
 fn requests_from_an_earlier_epoch_are_refused() {
     let state = node(Role::Primary, None);
@@ -289,7 +288,7 @@ fn a_replica_ends_up_as_its_primary_is() {
     }
 }
 
-/// A job queue that is polled together with others was sent to the replicas whole for every job.
+/// A job queue that is polled together with others must not be sent to the replicas whole for every job.
 #[test]
 fn a_pop_from_one_of_several_keys_is_replicated_as_such() {
     let stream = ReplicationStream::new(2, 1);
@@ -306,8 +305,8 @@ fn a_pop_from_one_of_several_keys_is_replicated_as_such() {
     }
 }
 
-/// A client read a copy just before its primary renewed the expiry of a field. The copy did not see the field any
-/// more, and counted it from 0.
+/// A client may read a copy just before the primary renews the expiry of a field. The copy must keep the field, or a
+/// later increment would count from 0 there.
 #[test]
 fn fields_hidden_by_readers_of_a_copy_stay_for_the_primary() {
     let stream = ReplicationStream::new(2, 1);
@@ -329,7 +328,7 @@ fn fields_hidden_by_readers_of_a_copy_stay_for_the_primary() {
     assert_eq!(contents(&primary), contents(&replica));
 }
 
-/// The first command on a hash removed all expired fields, which took half a second for a million of them.
+/// Removing a million expired fields in one command would take half a second.
 #[test]
 fn a_command_hides_many_due_fields_and_they_go_little_by_little_on_all_nodes() {
     let stream = ReplicationStream::new(2, 1);
@@ -491,9 +490,8 @@ fn bytes_that_are_no_effects_are_said_to_be_none() {
     }
 }
 
-/// A replica that had been paused was sent a copy before it knew that its old one had been given up. It
-/// accepted and acknowledged the copy, then dropped it together with the old one when it heard of that. As it
-/// counted as in sync, it later served an empty partition.
+/// A paused replica may be sent a copy before it knows that its old one is given up. If it accepted the new one, it
+/// would drop both when it hears of that, and count as in sync with an empty partition.
 #[test]
 fn a_copy_is_taken_only_under_the_map_by_which_it_was_sent() {
     let replica = node(Role::Replica, None);
@@ -510,8 +508,8 @@ fn a_copy_is_taken_only_under_the_map_by_which_it_was_sent() {
     assert!(replica.keyspace.enter(7).replication.as_ref().is_some_and(|own| own.is_whole));
 }
 
-/// A replica refused the first entry of a new primary, whose epoch the partition knew already, but not yet the map. It
-/// was cut off just after a failover, and all its copies were made anew.
+/// A partition may know a new primary's epoch before the map does. A replica that refused the first entry then would be
+/// cut off just after a failover, and all its copies would be made anew.
 #[test]
 fn a_record_waits_for_the_map_that_names_its_primary() {
     let replica = node(Role::Replica, None);
@@ -540,8 +538,8 @@ fn a_late_record_is_told_from_one_that_does_not_fit() {
     }
 }
 
-/// One of three replicas was being synced from a new primary when that one died as well. The replica counted
-/// as in sync, was promoted, and started again, empty.
+/// One of three replicas is being synced from a new primary when that dies as well. The replica counts as in sync and
+/// is promoted, so it must not be empty.
 #[test]
 fn a_replica_promoted_while_it_is_refilled_has_what_it_had() {
     let replica = node(Role::Replica, None);
@@ -583,8 +581,8 @@ fn a_replica_promoted_while_it_is_refilled_has_what_it_had() {
     );
 }
 
-/// `flush_all` emptied replicas on each node separately, whatever the primary had acknowledged since its own
-/// flush.
+/// If `flush_all` emptied the replicas on each node separately, they would lose what the primary has acknowledged since
+/// its own flush.
 #[test]
 fn replicas_are_flushed_by_their_primary_alone() {
     let stream = ReplicationStream::new(2, 1);
@@ -605,8 +603,7 @@ fn replicas_are_flushed_by_their_primary_alone() {
     assert_eq!(contents(&replica).len(), 0);
 }
 
-/// While a script was paused, the end of a distributed transaction sent replicas what the script had done so
-/// far.
+/// A distributed transaction may end while a script is paused. That must not send replicas what the script has done so far.
 #[test]
 fn copies_hear_nothing_of_half_a_script() {
     let stream = ReplicationStream::new(2, 1);
@@ -629,8 +626,8 @@ fn copies_hear_nothing_of_half_a_script() {
     assert_eq!(effects.iter().filter(|byte| **byte == b'a').count(), 2, "both changes are in one entry");
 }
 
-/// Of several replicas that outlived their primary, those that lacked an entry were fully synced, on the
-/// thread that requests leases: with much data, the new primary lost its own lease.
+/// Of several replicas that outlive their primary, those that lack an entry need only that entry. With much data, a
+/// full sync could cost the new primary its lease.
 #[test]
 fn replicas_give_each_other_what_they_lack() {
     let mut map = Metadata::default();

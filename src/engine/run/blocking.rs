@@ -632,7 +632,7 @@ mod tests {
         assert_eq!(limit(u64::MAX), Err(error::TIMEOUT_OUT_OF_RANGE));
     }
 
-    /// The last rows of the table were taken for no command, so CLIENT KILL could drop what BZPOPMIN had popped.
+    /// This includes the last rows of the table. Otherwise CLIENT KILL could drop what BZPOPMIN has popped.
     #[test]
     fn every_blocking_pop_takes_jobs() {
         let takes = |name: &str| takes_jobs(table::by_name(name.as_bytes()).expect(name).id);

@@ -285,7 +285,8 @@ impl Segment {
 mod tests {
     use super::*;
 
-    /// An embedded node found its own log in use while its program started a process.
+    /// A process that the program starts shares the descriptor for a moment. An embedded node must not find its own log
+    /// in use then.
     #[test]
     fn the_lock_ends_although_its_descriptor_is_shared() {
         let dir = shoal_testkit::TempDir::new().unwrap();

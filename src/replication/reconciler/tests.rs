@@ -206,7 +206,7 @@ fn a_finished_copy_that_has_to_be_made_again_is_not_reported() {
     assert_eq!((fixture.reports(), fixture.reports()), (vec![], vec![]));
 }
 
-/// All copies were synced at once: changes that clients waited for queued behind megabytes of them.
+/// If all copies were synced at once, changes that clients wait for would queue behind megabytes of them.
 #[test]
 fn copies_are_synced_one_after_the_other() {
     let mut fixture = Fixture::new();
@@ -247,7 +247,7 @@ fn replica_without_progress_is_cut_off() {
     assert!(streams[0].is_over());
 }
 
-/// Under overload, an acknowledgement waited behind the backlog of its link, and a copy that was catching up was cut off again.
+/// Under overload, an acknowledgement waits behind the backlog of its link. That must not cut off a copy that is catching up.
 #[test]
 fn a_replica_that_sends_other_things_gets_more_time() {
     for (is_heard_until_s, expected_s) in [(100, 7), (3, 5)] {
@@ -266,7 +266,7 @@ fn a_replica_that_sends_other_things_gets_more_time() {
     }
 }
 
-/// A slow command at either end cost the replica its copies.
+/// A slow command at either end must not cost the replica its copies.
 #[test]
 fn a_busy_node_is_waited_for_until_it_seems_to_hang() {
     for is_own in [true, false] {
@@ -288,8 +288,8 @@ fn a_busy_node_is_waited_for_until_it_seems_to_hang() {
     }
 }
 
-/// If the new map arrived before the answer that a replica was cut off, the replica's next copy was never cut off, nor
-/// replaced, until the map changed again.
+/// The new map may arrive before the answer that a replica is cut off. The replica's next copy must still be cut off or
+/// replaced, without a further change of the map.
 #[test]
 fn replica_is_cut_off_again_after_a_late_answer() {
     let mut fixture = Fixture::new();
@@ -305,7 +305,7 @@ fn replica_is_cut_off_again_after_a_late_answer() {
     }
 }
 
-/// One entry that did not fit had the replica cut off from all partitions of its primary.
+/// An entry that does not fit must not cut the replica off from the other partitions of its primary.
 #[test]
 fn a_refused_entry_is_not_confirmed_and_costs_only_its_own_copy() {
     let mut fixture = Fixture::new();
@@ -358,9 +358,8 @@ fn stopping_node_hands_over_copied_partitions() {
     assert_eq!(fixture.reconciler.hand_over_all(&fixture.map), None);
 }
 
-/// A node was taken out and readmitted while it was paused. It had lost one of two partitions and kept the
-/// other, whose replicas were cut off along with those of the first. Every write to the partition it kept was
-/// answered with an error from then on.
+/// A node that is taken out and readmitted during a pause may lose one of two partitions. The replicas of the other
+/// must not be cut off with it, or every write there would fail.
 #[test]
 fn losing_a_partition_leaves_the_others_served() {
     let mut fixture = Fixture::new();
@@ -382,7 +381,7 @@ fn losing_a_partition_leaves_the_others_served() {
     assert_eq!(fixture.role(4), Some(Role::Primary));
 }
 
-/// A successor served without what hint holders had acknowledged once a network had been cut for 30 s.
+/// After a cut of 30 s, hint holders may still run. A successor must not serve without what they have acknowledged.
 #[test]
 fn hint_holders_that_may_run_are_waited_for() {
     let hint_holders = VecSet::from([1, 2, 3]);
@@ -395,7 +394,7 @@ fn hint_holders_that_may_run_are_waited_for() {
     assert!(promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1), "a firewall may reject both");
 }
 
-/// After one hint holder had been replaced, the death of another stopped its partitions for 30 s.
+/// If one hint holder has been replaced and another dies, waiting for them would only stop the partitions for 30 s.
 #[test]
 fn hint_holders_that_can_never_answer_are_not_waited_for() {
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, VecSet::from([1, 2, 3]));
@@ -405,8 +404,7 @@ fn hint_holders_that_can_never_answer_are_not_waited_for() {
     assert!(!promotion.awaits_hint_holders(2, 0));
 }
 
-/// The member's thread freed the memory of partitions it gave up, and renewed no lease in the meantime: this
-/// took seconds for a large partition.
+/// Freeing a large partition takes seconds, in which the member's thread would renew no lease.
 #[test]
 fn given_up_partitions_are_freed_on_another_thread() {
     let mut fixture = Fixture::new();
@@ -424,8 +422,7 @@ fn given_up_partitions_are_freed_on_another_thread() {
     assert!(fixture.state.keyspace.is_empty());
 }
 
-/// A script was using one partition when its node lost another one. The thread that renews leases waited for
-/// the script, so the node lost all its partitions.
+/// If the thread that renews leases waited for the script, the node would lose all its partitions.
 #[test]
 fn losing_a_partition_does_not_wait_for_scripts_in_others() {
     let mut fixture = Fixture::new();
@@ -444,8 +441,8 @@ fn losing_a_partition_does_not_wait_for_scripts_in_others() {
     assert_eq!(fixture.role(4), Some(Role::Promoting));
 }
 
-/// A long-running script pauses to let other requests run, and leaves its partitions for that moment. One of
-/// them was handed over then, and what the script wrote afterwards was acknowledged, and lost.
+/// A long script leaves its partitions for a moment to let other requests run. If one were handed over then, the
+/// script's later writes would be acknowledged and lost.
 #[test]
 fn partitions_of_a_paused_script_are_not_handed_over() {
     let mut fixture = Fixture::new();
@@ -460,8 +457,8 @@ fn partitions_of_a_paused_script_are_not_handed_over() {
     assert_eq!(fixture.role(3), Some(Role::Demoting));
 }
 
-/// A partition stopped being served in the middle of a distributed transaction, which could neither continue
-/// nor be undone: all requests waited until its reservation ran out.
+/// A distributed transaction whose partition stops being served can neither continue nor be undone, and all requests
+/// would wait until its reservation runs out.
 #[test]
 fn a_partition_is_handed_over_between_transactions() {
     let mut fixture = Fixture::new();
@@ -482,7 +479,7 @@ fn a_partition_is_handed_over_between_transactions() {
     assert_eq!((fixture.role(3), is_closing(&fixture)), (Some(Role::Primary), false));
 }
 
-/// The keys were sent once, and a node that caught up afterwards took over without them.
+/// A node that catches up after the keys are first sent must not take over without them.
 #[test]
 fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
     let mut node = Fixture::new();
@@ -516,9 +513,8 @@ fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
     );
 }
 
-/// Two successive primaries had each written an entry with the same number, and each died when only one
-/// replica had its entry. The next primary compared numbers only, took the replicas for equal, and they
-/// stayed different for good.
+/// Two successive primaries each write an entry with the same number, and each dies when only one replica has it. A
+/// next primary that compared only numbers would leave the replicas different for good.
 #[test]
 fn entries_of_one_number_may_differ() {
     let mut fixture = Fixture::new();
@@ -559,7 +555,7 @@ fn a_hint_holder_tells_much_in_parts() {
     }
 }
 
-/// A replica was sent the whole partition at once, on the thread that renews leases.
+/// Sending the whole partition at once would hold up the thread that renews leases.
 #[test]
 fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
     let mut fixture = Fixture::new();
@@ -601,9 +597,8 @@ fn a_replica_is_filled_little_by_little_before_its_partition_is_served() {
     assert!(!waits.is_empty(), "answers wait for the last part");
 }
 
-/// A paused primary's replicas had been assigned to other primaries, and one of them had taken its own place.
-/// It asked for a replica to be cut off, which was granted as it no longer affected any partition, and took
-/// that as permission to acknowledge writes the replica never received.
+/// During a primary's pause, one of its replicas may take its place. Its request to cut off a replica is then granted,
+/// as it affects no partition. That is no permission to acknowledge writes which the replica lacks.
 #[test]
 fn a_replica_is_done_without_only_once_the_map_says_so() {
     let mut fixture = Fixture::new();
@@ -615,9 +610,8 @@ fn a_replica_is_done_without_only_once_the_map_says_so() {
     assert!(!streams[0].is_over(), "it is not known yet why nothing changed");
 }
 
-/// A primary had reported that a copy had caught up, and had to sync it again before it learned that the copy
-/// counted as in sync. Writes acknowledged in the meantime were not on the copy, and would have been lost
-/// with the primary.
+/// A primary may have to sync a copy again after it has reported it as caught up, and before it learns that the copy
+/// counts as in sync. Writes that only the primary has must not be acknowledged meanwhile.
 #[test]
 fn replies_wait_for_a_reported_replica_during_its_resync() {
     let mut fixture = Fixture::new();
@@ -639,8 +633,8 @@ fn replies_wait_for_a_reported_replica_during_its_resync() {
     assert!(!waits.is_empty());
 }
 
-/// A primary without replicas changed its partition, which still ended at the last entry of its predecessor. At the next
-/// failover a hint holder had the predecessor's following entry, which was never acknowledged, and it was applied.
+/// A primary without replicas must not leave its changed partition at the last entry of its predecessor. At the next
+/// failover, a hint holder could otherwise add the predecessor's following entry, which nobody has acknowledged.
 #[test]
 fn what_an_earlier_primary_left_with_a_hint_holder_does_not_follow_changes_without_replicas() {
     let mut fixture = Fixture::new();
@@ -655,8 +649,8 @@ fn what_an_earlier_primary_left_with_a_hint_holder_does_not_follow_changes_witho
     assert_eq!((fixture.role(3), last.map(follows)), (Some(Role::Primary), Some(0)));
 }
 
-/// A client had been answered because hint holders, this primary among them, had an entry that the replica lacked. When this
-/// node lost another partition, it forgot the entry as a hint holder, and a later primary started without it.
+/// A client is answered because hint holders, this primary among them, have an entry that the replica lacks. If this
+/// node forgot the entry on losing another partition, a later primary would start without it.
 #[test]
 fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
     let mut fixture = Fixture::new();
@@ -675,7 +669,7 @@ fn what_a_replica_lacks_is_kept_when_another_partition_is_lost() {
     assert_eq!(kept.iter().map(|entry| entry.id).collect::<Vec<_>>(), [written]);
 }
 
-/// A partition with only a tombstone was handed over without it, so that a late write could bring its key back.
+/// This also holds for a partition with only a tombstone, or a late write could bring its key back.
 #[test]
 fn a_move_includes_tombstones() {
     let mut node = Fixture::new();
@@ -690,8 +684,8 @@ fn a_move_includes_tombstones() {
     assert!(sent.iter().any(|(_, entry)| entry.effects.windows(7).any(|key| key == b"deleted")));
 }
 
-/// A catch-up ended after the hand-over had been reported. Its last part was still on its way under the next map, so the node
-/// counted as deposed, and lost all its streams.
+/// If a catch-up ended after the report of the hand-over, its last part would arrive under the next map. The node would
+/// then count as deposed, and lose all its streams.
 #[test]
 fn no_catch_up_goes_on_during_a_hand_over() {
     let mut node = Fixture::new();

@@ -377,8 +377,8 @@ mod tests {
     use crate::config::Config;
     use crate::routing::run::tests::forwarded;
 
-    /// A client sent `LINDEX key -1` and `RPUSH key x` together. The node that served the key died after it had run
-    /// both, and the LINDEX, sent again to the next node, returned the x.
+    /// A client sends `LINDEX key -1` and `RPUSH key x` together, and the key's node dies after it has run both. Sent
+    /// again to the next node, the LINDEX would return the x.
     #[test]
     fn reads_are_not_sent_again_after_a_later_change() {
         let state = State::new(Config::default(), 1, Default::default());

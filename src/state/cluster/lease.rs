@@ -226,7 +226,7 @@ mod tests {
         assert_eq!([50, 51, 70, 71, 72].map(at), [false, false, true, true, false]);
     }
 
-    /// A node that had just started said that it had been without a lease since the machine started.
+    /// A node that has just started must not count the time since the machine started.
     #[test]
     fn time_without_a_lease_counts_from_the_start_or_the_end_of_the_last_one() {
         let (cluster, second) = (Cluster::with_clock_by_hand(), 1_000_000_000);

@@ -168,7 +168,7 @@ fn minutes(now_ms: i64) -> u32 {
 mod tests {
     use super::*;
 
-    /// An access that another worker had recorded in a newer second counted as the oldest possible.
+    /// Another worker may record an access in a newer second. That must not count as the oldest possible.
     #[test]
     fn access_newer_than_the_clock_counts_as_fresh() {
         let mut config = Config::default();

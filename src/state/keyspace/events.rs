@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(key_in_text(b"__keyspace@0__:k", b"hset"), None);
     }
 
-    /// After a panic in a task, its worker once published no more events.
+    /// A panic in a task must not keep its worker from publishing later events.
     #[test]
     fn events_are_published_again_after_a_panic() {
         catch_unwind(|| recording(|| panic!("in a command"))).expect_err("it panics");

@@ -226,8 +226,7 @@ mod tests {
     use crate::store::entry::{Extras, Payload};
     use crate::store::hasher::hash;
 
-    /// Expiry records of keys that the primary had removed stayed on its replicas: 4 bytes for each key that
-    /// ever had a time to live.
+    /// Otherwise a replica would keep 4 bytes for each key that has ever had a time to live.
     #[test]
     fn a_copy_keeps_what_is_due_and_no_records_of_what_is_gone() {
         let state = State::new(Config::default(), 1, Default::default());

@@ -462,8 +462,8 @@ mod tests {
     use super::*;
     use shoal_protocol::resp::{OwnedArgs, Proto};
 
-    /// A waiter that was being served when it was passed over could be gone by the time the next one was
-    /// looked up: the next one was skipped, and kept waiting although there was an element for it.
+    /// A waiter that is passed over while it is being served may be gone by the time the next one is looked up. The
+    /// next one must still get its element.
     #[test]
     fn nobody_is_skipped_who_waits_behind_one_that_is_gone() {
         let state = crate::state::State::new(crate::config::Config::default(), 1, Default::default());

@@ -189,7 +189,8 @@ mod tests {
     use crate::state::cluster::awaited::spare_number;
     use crate::state::pubsub::Kind;
 
-    /// A new primary sent a held notice of a process that had been replaced. It waited for a release, and so did all later ones.
+    /// A new primary may send a held notice of a process that has been replaced. No release comes for that, so it would
+    /// hold up all later ones.
     #[test]
     fn only_the_notices_of_a_running_process_are_held() {
         let (former, present) = (1 << 60, 1 << 61);

@@ -140,8 +140,7 @@ mod tests {
         assert_eq!(Record::read(&mut rest), None);
     }
 
-    /// The length of an effect for a key of more than 4 GB was truncated to 32 bits: its copy was synced
-    /// again and again.
+    /// A key may take more than 4 GB. With a truncated length, its copy would be synced again and again.
     #[test]
     fn a_record_may_be_longer_than_32_bits_can_count() {
         let head = Head { partition: 0, epoch: 1, sequence: 1, stream: 1, origin: 1 };

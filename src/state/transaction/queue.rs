@@ -222,7 +222,7 @@ mod tests {
         assert!(!queue.is_cancelled(two.entry.id));
     }
 
-    /// A transaction's request for locks arrived after its end, and they were held for nothing.
+    /// A transaction's request for locks may arrive after its end, and must then lock nothing.
     #[test]
     fn cancelled_transactions_are_remembered_for_a_while() {
         let queue = Queue::default();

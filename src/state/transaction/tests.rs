@@ -178,8 +178,8 @@ fn the_status_follows_a_transaction_to_its_commit() {
     assert_eq!(ledger.status(id(0)), Status::Committed(record));
 }
 
-/// Two ordered readers ran against their order, and a plain write got between them. The one that had also changed
-/// another key then came both before and after the other.
+/// If two ordered readers ran against their order, a plain write could get between them. One that also changes another
+/// key would then come both before and after the other.
 #[test]
 fn an_ordered_reader_is_overtaken_by_no_other_reader() {
     assert_eq!(Mode::OrderedRead.meets(Mode::OrderedRead), Mode::Ordered);

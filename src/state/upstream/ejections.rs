@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(next(&ejections, 1), "delete aa");
     }
 
-    /// The deletion at its own server failed, and that server was ejected only afterwards.
+    /// The deletion at the key's own server may fail, and that server be ejected only afterwards.
     #[test]
     fn a_server_loses_the_keys_that_an_earlier_ejection_has_moved_away_from_it() {
         let ejections = Ejections::default();

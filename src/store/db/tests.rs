@@ -50,8 +50,8 @@ fn keys_expire_once_their_time_has_come_whatever_was_done_to_them() {
     }
 }
 
-/// With 8 million persistent keys, creating and deleting expiring keys caused a walk of the entire table
-/// every two seconds, which blocked all clients for up to 269 ms.
+/// Creating and deleting expiring keys must not cause a walk of the entire table: with 8 million persistent keys, that
+/// blocks all clients for about a quarter of a second.
 #[test]
 fn records_of_deleted_keys_go_in_small_steps_and_those_of_others_stay() {
     let mut db = Db::default();
@@ -78,8 +78,7 @@ fn records_of_deleted_keys_go_in_small_steps_and_those_of_others_stay() {
     assert_eq!((db.volatile_len(), db.len()), (0, 40_000 - 100));
 }
 
-/// With few expiring keys among many persistent ones, most records were stale, and the fallback, a walk
-/// of the table, returned the same key each time.
+/// With few expiring keys among many persistent ones, most records are stale. Draws must not return the same key each time then.
 #[test]
 fn draws_of_keys_that_expire_are_fair_and_drop_the_records_in_their_way() {
     let mut db = Db::default();

@@ -87,7 +87,7 @@ fn a_change_of_a_long_string_leaves_a_reply_alone() {
     assert_eq!((reply.len(), bytes(&entry).len()), (5000, 5001));
 }
 
-/// Appending one byte used to double the memory of a string, however large.
+/// Appending one byte must not double the memory of a large string.
 #[test]
 fn a_large_string_that_grows_keeps_little_spare() {
     const LEN: usize = 8 << 20;

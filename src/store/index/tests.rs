@@ -216,7 +216,7 @@ fn a_stored_definition_opens_although_a_new_one_would_be_refused() {
     assert_eq!(Schema::parse(b"i", words).unwrap().fields.len(), 24);
 }
 
-/// Without a ceiling, a document whose path lacked memory was tried again without end.
+/// Without a ceiling, a document whose path lacks memory would be tried again without end.
 #[test]
 fn no_room_is_ample_for_more_than_the_process_has() {
     assert!(Room::ANY.is_ample_for(1000) && !Room::ANY.is_ample_for(1 << 50));
@@ -259,7 +259,7 @@ fn any_word_has_a_stem_or_none_in_each_language() {
     }
 }
 
-/// A need that left out the earlier slices made the document seem to fit, and it was tried without end.
+/// If the need left out the earlier slices, the document would seem to fit, and be tried without end.
 #[test]
 fn a_text_whose_stems_do_not_fit_needs_all_that_it_has_taken() {
     let text = "socks ".repeat(100_000).into_bytes();

@@ -174,8 +174,8 @@ fn fields_that_expire_come_back_with_their_time() {
     assert_eq!(read(&with_footer(small, 12)).unwrap(), "a=x b=y@1000");
 }
 
-/// RESTORE refused all streams of Redis 8.6 and later. These two are of 8.8: a plain one, and one with an
-/// idempotent producer and a pending entry that was given back.
+/// Redis 8.6 and later dump all streams in this format. These two are of 8.8: a plain one, and one with an idempotent
+/// producer and a pending entry that was given back.
 #[test]
 fn streams_with_producers_are_read_and_written() {
     let plain = "1b0110000000000000000100000000000000001c1c0000000a00010100010101816102000102010001000101010401ff01\
@@ -210,7 +210,7 @@ fn entries_that_were_given_back_keep_their_order() {
     assert_eq!(order.collect::<Vec<_>>(), [2, 3, 1]);
 }
 
-/// RESTORE refused a stream of Redis or Valkey in which XDEL and then XTRIM had left a node without a live entry.
+/// In Redis and Valkey, XDEL and then XTRIM can leave a node without a live entry. RESTORE must accept such a stream.
 #[test]
 fn a_node_without_live_entries_is_left_out() {
     let dumped = bytes(

@@ -208,7 +208,7 @@ fn locks_and_versions_outlast_moves_and_a_failover() {
     assert!(says(&mut client, &format!("ITEM.UNLOCK {locked} {handle}")).starts_with("-NOTLOCKED"));
 }
 
-/// Replicas used to get the version of a `gets` only with the value, and so not at all for a large one.
+/// Replicas must get the version of a `gets` by itself, as a large value is not sent to them again for that.
 #[test]
 fn the_version_that_a_memcached_client_has_seen_survives_a_failover() {
     let mut cluster = Cluster::start(3);

@@ -298,7 +298,7 @@ mod long {
         signal(hung, "KILL");
     }
 
-    /// Their requests are on their way to a node that dies, and used to be run by its successor.
+    /// Their requests are on their way to a node that dies, and its successor must not run them.
     #[test]
     fn consumers_that_hang_up_during_a_failover_get_no_job() {
         let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);

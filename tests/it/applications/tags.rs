@@ -196,7 +196,7 @@ fn tags_outlast_moves_and_a_failover() {
     assert_eq!(sorted(&ask(&mut cluster.nodes[1].connect(), "KEYS key*")), [""; 0]);
 }
 
-/// Each partition that moved during the deletion nested another attempt, until the stack of the client's node overflowed.
+/// Attempts must not nest for each partition that moves during the deletion, or the stack of the client's node would overflow.
 #[test]
 fn a_deletion_ends_although_its_keys_move_or_their_node_dies() {
     const KEYS: usize = 20_000;

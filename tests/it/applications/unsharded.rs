@@ -74,7 +74,7 @@ fn keys_move_between_sharded_and_unsharded_databases() {
     }
 }
 
-/// A script held only the partition that the key left. MOVE panicked, and the client lost its connection.
+/// A script needs the partition that the key goes to, as well as the one that it leaves.
 #[test]
 fn scripts_move_and_copy_keys_between_sharded_and_unsharded_databases() {
     let sharding = ["--sharded", "yes 1 no 2 no"];

@@ -177,8 +177,7 @@ fn counters_lose_nothing() {
     assert_eq!(node.connect().line("GET n").expect("a reply"), Value::Bulk(b"8000".to_vec()));
 }
 
-/// Invalidation messages arrived after the reply that the client had waited for, so its cache returned
-/// outdated values until then.
+/// Otherwise the client's cache would return outdated values between the reply and the invalidation.
 #[test]
 fn invalidations_precede_the_reply() {
     let node = harness::node(&[]);
@@ -207,7 +206,7 @@ fn invalidations_precede_the_reply() {
     }
 }
 
-/// A request of a few bytes made the node write until the memory was exhausted.
+/// A request of a few bytes must not make the node write until its memory is exhausted.
 #[test]
 fn elements_are_not_repeated_without_end() {
     let node = harness::node(&[]);
@@ -228,8 +227,7 @@ fn elements_are_not_repeated_without_end() {
     }
 }
 
-/// Large buffers counted for a fifth less than they take, so keys were evicted before connections were
-/// closed.
+/// If large buffers counted for less than they take, keys would be evicted before connections are closed.
 #[test]
 fn connections_count_for_the_memory_they_take() {
     let node = harness::node(&[]);
@@ -248,7 +246,7 @@ fn connections_count_for_the_memory_they_take() {
     });
 }
 
-/// The time of the soft limit was measured from the subscriber's last request.
+/// The time counts from when the limit is exceeded, not from the subscriber's last request.
 #[test]
 fn a_soft_limit_gives_the_time_it_names() {
     let node = harness::node(&["--client-output-buffer-limit", "pubsub 0 100000 2"]);
@@ -273,8 +271,7 @@ fn a_soft_limit_gives_the_time_it_names() {
     assert!(began.elapsed() > Duration::from_secs(1), "closed after {:?}", began.elapsed());
 }
 
-/// A request as large as the memory limit for all clients was executed about every other time, before its
-/// client was disconnected for it.
+/// A request as large as the memory limit for all clients must not run before its client is disconnected for it.
 #[test]
 fn a_request_that_is_too_large_for_all_is_not_run() {
     let node = harness::node(&["--maxmemory-clients", "3000000"]);
@@ -288,9 +285,8 @@ fn a_request_that_is_too_large_for_all_is_not_run() {
     }
 }
 
-/// Many programs subscribe on one connection, do not wait for the reply, and publish on another. If two
-/// workers served the connections, the message was lost in 14 % of the cases. So one worker serves the first
-/// few: while it sleeps for one, the others wait.
+/// Many programs subscribe on one connection, do not wait for the reply, and publish on another. If two workers served the
+/// connections, the message would often be lost. So one worker serves the first few: while it sleeps for one, the others wait.
 #[test]
 fn one_worker_serves_the_first_few_connections() {
     let node = harness::node(&["--workers", "2"]);
@@ -311,7 +307,7 @@ fn one_worker_serves_the_first_few_connections() {
     }
 }
 
-/// The error of a script may contain arbitrary bytes; invalid UTF-8 was replaced.
+/// The error of a script may contain arbitrary bytes, including invalid UTF-8.
 #[test]
 fn errors_of_scripts_come_as_they_are() {
     let node = harness::node(&[]);
@@ -339,7 +335,7 @@ fn figure(admin: &mut Client, name: &str, figure: &str) -> Option<u64> {
     Some(value.parse().expect("a number"))
 }
 
-/// Each connection kept the memory of its largest reply, so a few idle ones could fill the node.
+/// If each connection kept the memory of its largest reply, a few idle ones could fill the node.
 #[test]
 fn memory_of_long_replies_is_freed() {
     let node = harness::node(&[]);
@@ -356,7 +352,7 @@ fn memory_of_long_replies_is_freed() {
     assert!(memory < 100_000, "{memory} bytes");
 }
 
-/// Once it had sent a megabyte, nobody noticed that a blocked client was gone, and it took the next job.
+/// The node must notice that a blocked client is gone even behind a megabyte of input, or that client takes the next job.
 #[test]
 fn disconnected_client_takes_no_element_despite_long_input() {
     let node = harness::node(&[]);
@@ -372,7 +368,7 @@ fn disconnected_client_takes_no_element_despite_long_input() {
     assert_eq!(admin.line("LLEN jobs").expect("a reply").to_string(), ":1");
 }
 
-/// The first line of `GET / HTTP/1.1` got an error as its reply, before the second one ended the connection.
+/// The second line of an HTTP request ends the connection. The first, `GET / HTTP/1.1`, must not get an error before that.
 #[test]
 fn http_requests_get_no_reply() {
     let node = harness::node(&[]);
@@ -402,8 +398,7 @@ fn connections_over_maxclients_are_refused_with_an_error() {
     assert_eq!(told, "-ERR max number of clients reached\r\n");
 }
 
-/// The listeners of many workers took descriptors that `maxclients` had been promised: the last clients
-/// waited for ever.
+/// The listeners of the workers must not take descriptors that `maxclients` counts on, or the last clients would wait for ever.
 #[test]
 fn many_workers_leave_descriptors_for_all_clients() {
     let port = free_port().expect("a free port");
@@ -423,7 +418,7 @@ fn crowd(node: &Server) -> Vec<Client> {
     (0..12).map(|_| node.connect()).collect()
 }
 
-/// The client was only told later to stop waiting, and took an element that was pushed after that.
+/// The client's worker may learn of it only later, but an element that is pushed after the reply must stay.
 #[test]
 fn who_is_unblocked_or_killed_takes_nothing_more() {
     let node = harness::node(&["--workers", "2"]);
@@ -452,8 +447,7 @@ fn who_is_unblocked_or_killed_takes_nothing_more() {
     }
 }
 
-/// A message that was on its way came after the confirmation, where the client took it for the reply to its
-/// next request.
+/// If a message that is on its way came after the confirmation, the client would take it for the reply to its next request.
 #[test]
 fn nothing_is_heard_after_unsubscribing() {
     let node = harness::node(&["--workers", "2"]);
@@ -486,8 +480,7 @@ fn nothing_is_heard_after_unsubscribing() {
     });
 }
 
-/// A client that was still sending when its request was refused found its connection reset, often before it
-/// had read why.
+/// If its connection were reset while it is still sending, a client often could not read why it was refused.
 #[test]
 fn refused_clients_may_finish_what_they_send() {
     let node = harness::node(&[]);
@@ -504,7 +497,7 @@ fn refused_clients_may_finish_what_they_send() {
     }
 }
 
-/// A test suite that failed while it had paused housekeeping left a node on which no key expired.
+/// A test suite that fails while it has paused housekeeping must not leave a node on which no key expires.
 #[test]
 fn housekeeping_is_paused_for_a_connection() {
     let node = harness::node(&[]);

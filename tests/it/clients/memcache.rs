@@ -95,8 +95,7 @@ fn values_of_other_types_are_no_items() {
     both.redis("EXISTS list2", ":0");
 }
 
-/// If a `get` for several keys included a list, some nodes returned an error instead of all items, others
-/// only some of the items.
+/// If a `get` for several keys includes a list, every node must still return all other items.
 #[test]
 fn get_of_many_keys_skips_other_types_on_all_nodes() {
     let cluster = Cluster::start(3);
@@ -120,7 +119,7 @@ fn get_of_many_keys_skips_other_types_on_all_nodes() {
     }
 }
 
-/// If a long reply was sent in parts, another node ended its portion at the first pause.
+/// A long reply is sent in parts, and another node must not end its portion at the first pause.
 #[test]
 fn long_answers_come_whole_from_whichever_nodes() {
     let cluster = Cluster::start(3);
@@ -159,8 +158,8 @@ fn half_closed_connections_get_their_replies() {
     assert!(answer == expected.as_bytes(), "{} bytes instead of {}", answer.len(), expected.len());
 }
 
-/// If a value was too large for a key on another node, the old item was deleted there by a text command, into
-/// which the key could inject another command, for example `flush_all`.
+/// If a value is too large for a key on another node, the old item is deleted there. The key must not be able to inject
+/// a command into that request, such as `flush_all`.
 #[test]
 fn a_key_brings_no_command_to_another_node() {
     let cluster = Cluster::start(3);
@@ -186,7 +185,7 @@ fn a_key_brings_no_command_to_another_node() {
     }
 }
 
-/// An `add` that was too large and wanted no reply silenced the `get` before it.
+/// An `add` that is too large and wants no reply must not silence the `get` before it.
 #[test]
 fn a_refused_value_silences_no_other_request() {
     let cluster = Cluster::start(3);
@@ -376,7 +375,7 @@ fn every_key_is_listed_once() {
     assert_eq!(sizes.lines().filter_map(count).sum::<u64>(), 5000);
 }
 
-/// A key that a Redis client had set could end the list early, or add lines to it.
+/// A key that a Redis client has set must neither end the list early nor add lines to it.
 #[test]
 fn lists_of_items_have_one_line_for_each() {
     let mut both = Both::start(&[]);
@@ -384,7 +383,7 @@ fn lists_of_items_have_one_line_for_each() {
     both.memcached("stats cachedump 1 0", "ITEM plain [2 b; 0 s]\nEND");
 }
 
-/// An item counted as about to expire one millisecond after it had been stored with this very TTL.
+/// An item is not about to expire one millisecond after it is stored with this very TTL.
 #[test]
 fn a_fresh_item_is_not_to_be_refreshed() {
     let mut both = Both::start(&[]);
@@ -469,8 +468,8 @@ fn a_pause_holds_writes() {
     assert!(began.elapsed() > Duration::from_millis(200));
 }
 
-/// A request delayed by CLIENT PAUSE on the node of the item was not executed and got no reply: the client
-/// took the next reply for it.
+/// A request that CLIENT PAUSE delays at the item's node must still run and be answered, or the client would take the
+/// next reply for it.
 #[test]
 fn a_pause_holds_writes_that_come_from_other_nodes() {
     let cluster = Cluster::start(2);
@@ -554,7 +553,7 @@ fn a_unix_socket_serves_memcached_too() {
     assert_eq!(both.stat("idle_kicks"), 0);
 }
 
-/// The node sent an error message, which memcached does not: its test suite expects only a closed connection.
+/// memcached sends no error either, and its test suite expects only a closed connection.
 #[test]
 fn an_endless_line_closes_the_connection_without_a_word() {
     let mut both = Both::start(&[]);

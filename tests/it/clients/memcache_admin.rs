@@ -179,7 +179,7 @@ fn a_password_is_wanted_here_too() {
     assert_eq!(first_line(&mut carol, "set k 0 0 1\r\nx\r\n"), "CLIENT_ERROR permission denied");
 }
 
-/// Strangers could make the node keep 8 MB for each connection.
+/// Otherwise strangers could make the node keep 8 MB for each connection.
 #[test]
 fn unauthenticated_clients_cannot_send_long_lines() {
     let node = harness::node(&["--requirepass", "secret"]);
@@ -370,7 +370,7 @@ fn the_clock_can_be_moved_where_debugging_is_allowed() {
     Both::start(&["--enable-debug-command", "no"]).memcached("debugtime 20", "ERROR");
 }
 
-/// `bytes` included the memory of the node itself, and a connection that was sending a value was reported as
+/// `bytes` leaves out the memory of the node itself, and a connection that is sending a value is not reported as
 /// reading commands.
 #[test]
 fn an_empty_node_has_no_bytes_and_who_sends_a_value_is_seen() {

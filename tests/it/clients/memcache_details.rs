@@ -78,7 +78,7 @@ fn cas_values_are_small_and_outlive_their_primary() {
     }
 }
 
-/// An administrator had disabled FLUSHALL, and any memcached client could still flush.
+/// An administrator who disables FLUSHALL expects that memcached clients cannot flush either.
 #[test]
 fn disabled_commands_are_disabled_for_memcached_clients() {
     let refused: [(&str, &str, &[&str], &[u8]); 5] = [

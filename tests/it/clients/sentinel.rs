@@ -250,8 +250,8 @@ fn sentinels_name_each_other_and_announce_a_new_master() {
     assert_eq!(ports(&mut client), [""; 0]);
 }
 
-/// StackExchange.Redis took every node in CLUSTER NODES for another master, and dealt its commands among them: HSET
-/// and EXPIRE changed places. A user without the right to INFO was left with a sentinel.
+/// StackExchange.Redis takes every node in CLUSTER NODES for another master, and deals its commands among them, so HSET and
+/// EXPIRE could change places. Without the right to INFO, it would take a node that answers SENTINEL for a sentinel.
 #[test]
 fn stackexchange_redis_finds_a_standalone_server() {
     let node = harness::node(&[]);

@@ -103,7 +103,7 @@ fn a_node_is_drained_under_load_stopped_and_forgotten() {
     });
 }
 
-/// An operator whose `join` line had host names was told "Unknown node" for these same names.
+/// An operator whose `join` line has host names expects these same names to work in commands.
 #[test]
 fn a_node_is_named_by_its_host_name_or_by_what_it_announces() {
     let mut cluster = Cluster::start(3);
@@ -290,7 +290,7 @@ fn clients_are_sent_to_who_serves_a_key_where_that_is_wanted() {
     cluster.await_that("a scan of each node meets all keys", || {
         clients.iter_mut().map(scan_of_one_node).sum::<usize>() == 100
     });
-    // redis-py adds up the replies of all nodes and counted each subscriber once per node.
+    // redis-py adds up the replies of all nodes, so each subscriber must count at only one.
     let mut subscriber = cluster.nodes[0].connect();
     subscriber.line("SUBSCRIBE news").expect("a reply");
     let counts: Vec<String> = clients
@@ -329,8 +329,7 @@ fn replies_nobody_wants_are_not_sent_wherever_they_are_from() {
     }
 }
 
-/// Replicas did not always apply effects in the same way as their primary, which became visible once they
-/// were promoted.
+/// A replica that applies an effect differently from its primary shows that only once it is promoted.
 #[test]
 fn copies_are_what_their_primaries_are() {
     let cluster = Cluster::start(2);
@@ -425,7 +424,7 @@ fn a_lone_node_can_be_scanned_by_slots() {
     }
 }
 
-/// When its key came to the client's own node, a forwarded BLPOP blocked there, and what followed it ran at once.
+/// When its key comes to the client's own node, a forwarded BLPOP blocks there. What follows it must go on waiting.
 #[test]
 fn requests_stay_behind_a_blocked_one_whose_key_comes_to_their_node() {
     let cluster = Cluster::start(2);
@@ -611,7 +610,7 @@ mod long {
         assert_eq!(count, 500);
     }
 
-    /// The node used to keep a setting that only it knew, and to answer a second attempt with OK although it had told nobody.
+    /// The node must not keep a setting that only it knows, nor answer a second attempt with OK without telling the others.
     #[test]
     fn a_setting_that_the_cluster_has_not_agreed_on_is_undone() {
         let mut cluster = Cluster { nodes: vec![member_with(None, &["--cluster-lease-time", "5000"])] };

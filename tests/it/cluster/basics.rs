@@ -124,7 +124,7 @@ fn transactions_scripts_and_waits_run_where_their_keys_are() {
     }
 }
 
-/// Operations that concern all nodes waited ten seconds for a failed one and then returned an error.
+/// Operations that concern all nodes must neither wait ten seconds for a failed one nor return an error.
 #[test]
 fn scripts_are_loaded_while_a_node_dies() {
     let mut cluster = Cluster::start(3);
@@ -138,8 +138,8 @@ fn scripts_are_loaded_while_a_node_dies() {
     }
 }
 
-/// PUBLISH and SCRIPT LOAD returned UNKNOWN when another node died, and for a tenth of a second after that had started
-/// again. Flask-SocketIO then subscribed anew, and missed messages meanwhile.
+/// PUBLISH and SCRIPT LOAD must not return UNKNOWN when another node dies or has just started again. Flask-SocketIO
+/// subscribes anew after an error, and misses messages meanwhile.
 #[test]
 fn messages_and_scripts_are_spread_while_a_node_dies_and_returns() {
     let mut cluster = Cluster::start(3);
@@ -179,8 +179,7 @@ fn messages_and_scripts_are_spread_while_a_node_dies_and_returns() {
     }
 }
 
-/// A node that had just started accepted changes of users before it knew any users, and admitted every client
-/// until then.
+/// Until a starting node knows the cluster's users, it must neither accept changes to them nor admit every client.
 #[test]
 fn a_node_changes_no_users_before_it_knows_them() {
     let mut cluster = Cluster::start(3);
@@ -212,7 +211,7 @@ fn a_node_changes_no_users_before_it_knows_them() {
     }
 }
 
-/// Clients that had sent a request to the leader were told after five seconds that its outcome was unknown.
+/// A request that is on its way to the leader must get its result, and not an unknown outcome.
 #[test]
 fn settings_are_changed_while_the_leader_fails() {
     let cluster = Cluster::start(3);
@@ -229,7 +228,7 @@ fn settings_are_changed_while_the_leader_fails() {
     assert_eq!((&*set, &*known), ("+OK", "+OK"), "{}", cluster.logs());
 }
 
-/// The reply to a request was held back while the next one of the same batch was blocked on another node.
+/// The next request of the same batch may be blocked on another node.
 #[test]
 fn earlier_replies_do_not_wait_for_a_blocked_request() {
     let cluster = Cluster::start(3);
@@ -242,7 +241,7 @@ fn earlier_replies_do_not_wait_for_a_blocked_request() {
     }
 }
 
-/// A function that had kept to its declared keys was taken to do so after it had been replaced by another one.
+/// That a function keeps to its declared keys says nothing about the one that replaces it.
 #[test]
 fn a_replaced_function_may_access_other_keys() {
     let cluster = Cluster::start(3);
@@ -261,8 +260,7 @@ fn a_replaced_function_may_access_other_keys() {
     }
 }
 
-/// Clients heard of changes to keys that their scripts had declared and not read, and not of changes to those that
-/// they had read and not declared.
+/// Clients hear of changes to the keys that their scripts read, declared or not, and not of those that they only declare.
 #[test]
 fn keys_that_scripts_read_are_tracked() {
     let cluster = Cluster::start(3);
@@ -282,7 +280,7 @@ fn keys_that_scripts_read_are_tracked() {
     }
 }
 
-/// DEBUG OBJECT did not find keys of other nodes, and DEBUG RELOAD and SET-ACTIVE-EXPIRE left them as they were.
+/// This holds for DEBUG OBJECT, RELOAD and SET-ACTIVE-EXPIRE.
 #[test]
 fn debug_commands_reach_the_keys_of_all_nodes() {
     let cluster = Cluster::start(3);
@@ -308,7 +306,7 @@ fn debug_commands_reach_the_keys_of_all_nodes() {
     eventually("the keys expire", || says("DBSIZE") == ":20");
 }
 
-/// Behind NAT, clients were redirected to ports that only the node itself knew.
+/// Behind NAT, clients cannot reach the port on which the node itself listens.
 #[test]
 fn a_node_is_found_at_the_port_it_announces() {
     let founder = member(None);
@@ -325,8 +323,8 @@ fn a_node_is_found_at_the_port_it_announces() {
 mod long {
     use super::*;
 
-    /// Nodes that all named each other in `join`, as is best in operation, waited for each other forever when all
-    /// of them started without data.
+    /// It is best in operation if all nodes name each other in `join`. They must not wait for each other for ever when
+    /// all start without data.
     #[test]
     fn nodes_that_name_each_other_found_a_cluster() {
         let ports: Vec<String> = (0..3).map(|_| free_port().expect("a free port").to_string()).collect();
@@ -339,7 +337,7 @@ mod long {
         assert_eq!(cluster.nodes[2].connect().line("GET k").expect("a reply").to_string(), "\"v\"");
     }
 
-    /// Each restart of a node without its disk left an old member behind, which an administrator had to forget.
+    /// Otherwise each restart without a disk would leave an old member behind for an administrator to forget.
     #[test]
     fn a_node_that_lost_its_disk_takes_its_own_place() {
         let mut cluster = Cluster::start(3);
@@ -373,8 +371,8 @@ mod long {
         }
     }
 
-    /// Copies need memory too. The fuller of two nodes evicted only its own keys, until it had none left and
-    /// rejected all writes.
+    /// Copies need memory too. If the fuller of two nodes evicted only its own keys, it would run out of them and
+    /// reject all writes.
     #[test]
     fn a_full_cluster_evicts_on_all_nodes() {
         let cluster = Cluster::start(2);

@@ -20,7 +20,7 @@ fn clone_of(original: &Server, args: &[&str]) -> Option<Host> {
     Some(clone)
 }
 
-/// The clone of the leader left partitions unserved, and that of another member displaced it.
+/// The clone of the leader must not leave partitions unserved, nor that of another member displace it.
 #[test]
 fn a_clone_is_refused_while_its_original_runs() {
     let cluster = Cluster::start_with(3, &[LONG_LEASE]);
@@ -59,7 +59,7 @@ mod long {
         eventually("it has moved", || {
             moved.sees_at_rest(3) && (0..20).any(|n| serves(moved.server(), &n.to_string()))
         });
-        // The others kept their links to the old process for ten seconds, and sent the copies there again and again.
+        // The others must drop their links to the old process, and not send the copies there again and again.
         assert!(cluster.logs().matches("no longer acknowledges").count() <= 4, "{}", cluster.logs());
         signal(&cluster.nodes[2], "CONT");
         assert!(!cluster.nodes[2].wait(Duration::from_secs(30)).expect("it ends").success());

@@ -60,7 +60,8 @@ fn await_sharding(cluster: &Cluster, value: &str, unsharded: usize) {
     }
 }
 
-/// The node had the cluster's name in its file, but no address of a member. It waited for ever, and CLUSTER MEET answered OK.
+/// The node needs the address of a member in its file, as well as the cluster's name. Otherwise it would wait for ever,
+/// although CLUSTER MEET answers OK.
 #[test]
 fn a_meeting_goes_on_after_a_restart() {
     let cluster = Cluster { nodes: vec![member(None)] };
@@ -82,7 +83,7 @@ fn a_meeting_goes_on_after_a_restart() {
     let sample = include_str!("../samples/shoal-cluster-1.seeds")
         .replace("127.0.0.1:6379", &seed.resp_addr().to_string());
     assert_eq!(std::fs::read_to_string(&path).expect("it names the seed"), sample);
-    // A file that could not be read counted as missing, so the node waited for ever again.
+    // If a file that cannot be read counted as missing, the node would wait for ever too.
     std::fs::write(&path, b"\xff").expect("written");
     assert!(host.refuses_to_start().contains("shoal-cluster.seeds"), "{}", host.log());
     std::fs::write(&path, sample).expect("written");
@@ -93,7 +94,7 @@ fn a_meeting_goes_on_after_a_restart() {
 mod long {
     use super::*;
 
-    /// The databases whose turn had not come stayed on one node for good, and the same command then answered OK.
+    /// The databases whose turn has not come must not stay on one node for good.
     #[test]
     fn databases_are_spread_although_the_node_stops() {
         let mut cluster = filled(&["--sharded", "no"]);
@@ -159,7 +160,7 @@ mod long {
         assert_eq!(replies, ["+OK", "[]", "[]"]);
     }
 
-    /// Only the nodes that ran at the time knew of it, so the keys that had moved to a new one stayed.
+    /// The keys that move to the new node must be flushed too, although it did not run when the flush was ordered.
     #[test]
     fn a_delayed_flush_reaches_a_node_that_joins() {
         let mut cluster = Cluster::start(2);

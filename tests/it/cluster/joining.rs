@@ -83,7 +83,7 @@ fn a_leader_that_moves_is_found() {
     assert_all_there(&cluster);
 }
 
-/// A node that the leader could not reach was told that it had joined, and never served.
+/// A node that the leader cannot reach would never serve, so it must not be told that it has joined.
 #[test]
 fn a_node_that_cannot_be_reached_is_told_so() {
     let founder = member(None);
@@ -131,7 +131,7 @@ pub fn link(node: &Server, me: &Identity) -> Result<(), LinkError> {
     })
 }
 
-/// Any program of the machine could read and change everything by acting as a node.
+/// A program that can act as a node can read and change everything.
 #[test]
 fn a_password_keeps_other_programs_of_the_machine_out() {
     let alone = member_with(None, &["--requirepass", "secret"]);
@@ -159,7 +159,7 @@ fn a_password_keeps_other_programs_of_the_machine_out() {
     }
 }
 
-/// The leader gave up each connection before its handshake was done, and began the next one.
+/// The leader must let a slow handshake finish, and not give it up for the next connection.
 #[test]
 fn a_slow_network_is_no_obstacle() {
     let port = free_port().expect("a free port");
@@ -206,7 +206,7 @@ fn start_together(values: [Option<&str>; 3]) -> Option<Vec<Host>> {
     Some(hosts)
 }
 
-/// Any key in an old log made its node the founder.
+/// Keys in an old log do not make their node the founder.
 #[test]
 fn a_backup_comes_before_a_log() {
     let (Some(logged), Some(saved)) = (Host::new(&["--appendonly", "yes", "--save", ""]), Host::new(&[]))
@@ -228,8 +228,8 @@ fn a_backup_comes_before_a_log() {
 mod long {
     use super::*;
 
-    /// A node that restarted at another address announced its old one, where nobody reached it. After two such
-    /// restarts all data was lost, although one node had never been stopped.
+    /// A node that restarts at another address must announce the new one. Otherwise two such restarts would lose all
+    /// data, although one node keeps running.
     #[test]
     fn nodes_that_move_one_after_the_other_are_found() {
         let mut cluster = Cluster::start(3);
@@ -244,7 +244,7 @@ mod long {
         assert_all_there(&cluster);
     }
 
-    /// The node with the lowest identifier founded the cluster, and the others dropped their keys.
+    /// The other nodes drop their keys, so the founder is chosen by its data and not by its identifier.
     #[test]
     fn nodes_that_start_together_restore_the_latest_backup() {
         let Some(hosts) = start_together([Some("older"), Some("later"), None]) else { return };
@@ -255,7 +255,7 @@ mod long {
         assert!(hosts[0].dir.join("dump.rdb.before-joining").exists());
     }
 
-    /// It logged that it was cut off, from a cluster that did not exist yet.
+    /// Its cluster does not exist yet.
     #[test]
     fn a_node_that_waits_for_a_founder_is_not_said_to_be_cut_off() {
         const WARNING: &str = "this node is cut off";

@@ -37,7 +37,7 @@ fn set_lease_time(cluster: &Cluster, lease_ms: u64) {
     cluster.await_that("leases have that length", || cluster.nodes.iter().all(knows));
 }
 
-/// Drained nodes kept their votes, so the last node had no majority once they were stopped.
+/// Drained nodes must have given up their votes, or the last node would have no majority once they are stopped.
 #[test]
 fn nodes_that_are_said_to_be_drained_may_be_killed_together() {
     let mut cluster = Cluster::start(3);
@@ -85,7 +85,7 @@ fn a_large_library_reaches_all_nodes_at_4_mbit() {
     write_keys(&cluster.nodes[2]);
 }
 
-/// The map stands still without a majority, and said that all nodes were up and all partitions served.
+/// The map stands still without a majority, so by itself it would show all nodes up and all partitions served.
 #[test]
 fn status_and_info_tell_that_nothing_is_served_without_a_majority() {
     let cluster = Cluster::start(3);

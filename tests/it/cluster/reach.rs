@@ -359,8 +359,7 @@ fn a_scan_goes_on_behind_the_death_of_a_node() {
     });
 }
 
-/// A client that waited for a key on another node was missing in the `blocked_clients` of its own node, and
-/// CLIENT UNBLOCK did not find it.
+/// A client that waits for a key of another node is in the `blocked_clients` of its own node, and CLIENT UNBLOCK finds it there.
 #[test]
 fn client_blocked_elsewhere_is_counted_and_unblocked_at_its_own_node() {
     repeat_if_stalled(|| {
@@ -399,8 +398,8 @@ fn client_blocked_elsewhere_is_counted_and_unblocked_at_its_own_node() {
     });
 }
 
-/// An endless script that was started through another node, or that used keys of several nodes, blocked its
-/// worker for everything else, including SCRIPT KILL and the shutdown of the node.
+/// An endless script may be started through another node, or use keys of several nodes. Its worker must still answer
+/// SCRIPT KILL, and let the node shut down.
 #[test]
 fn a_script_without_end_can_be_ended_wherever_it_runs() {
     repeat_if_stalled(|| {
@@ -436,8 +435,8 @@ fn a_script_without_end_can_be_ended_wherever_it_runs() {
     });
 }
 
-/// A script on keys of several nodes exceeded its time limit, and then had to start again, as a command that was only queued
-/// had failed. It met the reservations of its own first run, and its client got BUSY: Symfony could not flush a large tag.
+/// A script on keys of several nodes exceeds its time limit, and then starts again, as a command that was only queued
+/// has failed. It must not get BUSY for the reservations of its own first run. Symfony flushes a large tag like this.
 #[test]
 fn a_slow_script_that_starts_again_does_not_find_itself_busy() {
     let directives = ["--workers", "1", "--busy-reply-threshold", "20", LONGEST_LEASE];
@@ -466,7 +465,7 @@ fn data_settings_apply_to_all_nodes() {
             let reply = attempt(node, &format!("CONFIG GET {name}"));
             reply.items().get(1).map(text)
         };
-        // The time at which a write was acknowledged depended on the node that served its key.
+        // When a write is acknowledged must not depend on the node that serves its key.
         assert_eq!(line(&mut client, "CONFIG SET ack 'copy 3 primary'").to_string(), "+OK");
         assert_eq!(told(&cluster.nodes[0], "ack").as_deref(), Some("copy 3 primary"));
         cluster.nodes.push(member_with(Some(&cluster.nodes[1]), &["--ack", "primary"]));
@@ -485,7 +484,7 @@ fn data_settings_apply_to_all_nodes() {
     });
 }
 
-/// Keys of databases that another node did not have were served from its last database.
+/// It would have no place for the keys of the other databases.
 #[test]
 fn a_node_with_fewer_databases_is_no_member() {
     let cluster = Cluster { nodes: vec![member(None)] };
@@ -498,7 +497,7 @@ fn a_node_with_fewer_databases_is_no_member() {
     );
 }
 
-/// CLIENT NO-TOUCH and CLIENT IMPORT-SOURCE had no effect on forwarded requests and in transactions.
+/// CLIENT NO-TOUCH and CLIENT IMPORT-SOURCE also hold for forwarded requests and in transactions.
 #[test]
 fn client_options_travel_with_forwarded_requests() {
     repeat_if_stalled(|| {
@@ -537,8 +536,7 @@ fn client_options_travel_with_forwarded_requests() {
     });
 }
 
-/// Each key was requested separately, after a linear search among all others: 50,000 keys took 17 seconds,
-/// and the request was rejected after ten.
+/// A request and a linear search for each of 50,000 keys would take longer than the ten seconds that a WATCH has.
 #[test]
 fn many_keys_can_be_watched_from_another_node() {
     repeat_if_stalled(|| {
@@ -564,9 +562,8 @@ fn many_keys_can_be_watched_from_another_node() {
 mod long {
     use super::*;
 
-    /// A link ended after five seconds of silence, which is also how long a script may run before its worker answers
-    /// others again. On a busy machine, the client of another node got UNKNOWN for such a script, and always if
-    /// busy-reply-threshold was longer.
+    /// A link ends after five seconds of silence, and a script may keep its worker from answering for as long, or longer with a
+    /// higher `busy-reply-threshold`. The client of another node must still get its reply, and not UNKNOWN.
     #[test]
     fn a_slow_script_is_waited_for_at_another_node() {
         repeat_if_stalled(|| {
@@ -582,9 +579,8 @@ mod long {
         });
     }
 
-    /// A script held its partition for longer than a lease. The task that renews leases waited for the partition
-    /// as soon as anything changed, so the node was considered failed. What the script then wrote was
-    /// acknowledged under the node's next lease, and was lost.
+    /// The task that renews leases must not wait for a partition that a script holds. Otherwise the node would count as
+    /// failed, and the script's later writes would be acknowledged under its next lease and lost.
     #[test]
     fn a_script_may_take_longer_than_a_lease_while_others_write() {
         repeat_if_stalled(|| {

@@ -251,7 +251,7 @@ fn clients_that_wait_watch_or_cache_follow_their_keys() {
     }
 }
 
-/// A client whose key moved just as it had blocked got no reply, not even after its timeout.
+/// A client whose key moves just as it blocks must still get a reply by its timeout.
 #[test]
 fn short_waits_end_while_their_keys_move() {
     let cluster = Cluster::start(3);

@@ -89,8 +89,8 @@ fn functions_can_be_dumped_and_restored() {
     assert_eq!(say(&[b"FCALL", b"f", b"0"]).to_string(), ":1");
 }
 
-/// The time was checked only after a number of Lua instructions, of which a script has few between slow
-/// commands: clients did not get BUSY errors, and the script could not be killed.
+/// A script has few Lua instructions between slow commands, so counting those is not enough to check the time. Other
+/// clients must get BUSY, and be able to kill it.
 #[test]
 fn a_script_that_only_runs_commands_can_be_ended() {
     let node = harness::node(&["--busy-reply-threshold", "50"]);
@@ -112,7 +112,7 @@ fn a_script_that_only_runs_commands_can_be_ended() {
     assert_eq!(client.line("PING").expect("a reply").to_string(), "+PONG");
 }
 
-/// A result with the maximum nesting depth caused a stack overflow that ended the node.
+/// A result with the maximum nesting depth must not overflow the stack.
 #[test]
 fn scripts_may_return_deeply_nested_values() {
     let node = harness::node(&[]);
@@ -129,8 +129,7 @@ fn scripts_may_return_deeply_nested_values() {
     assert_eq!(node.connect().line("PING").expect("a reply").to_string(), "+PONG");
 }
 
-/// For each evicted key, invalidation messages to the clients that cached it took more memory than the key:
-/// all keys were evicted.
+/// The invalidation messages for an evicted key may take more memory than the key. Evicting for them would remove all keys.
 #[test]
 fn telling_of_evicted_keys_evicts_no_more() {
     let node = harness::node(&["--maxmemory-policy", "allkeys-lru"]);
@@ -200,8 +199,7 @@ fn changes_by_blocked_clients_are_counted() {
     assert_eq!(figure("persistence", "rdb_changes_since_last_save"), made + 4);
 }
 
-/// A client delayed by CLIENT PAUSE must count as blocked as soon as the pause is over. It had been reported
-/// as idle, because it had not resumed yet.
+/// A client delayed by CLIENT PAUSE must count as blocked as soon as the pause is over, even if it has not resumed yet.
 #[test]
 fn client_blocked_after_a_pause_can_be_unblocked_at_once() {
     let node = harness::node(&[]);
@@ -229,7 +227,7 @@ fn client_blocked_after_a_pause_can_be_unblocked_at_once() {
     }
 }
 
-/// CLIENT UNBLOCK waited until all paused requests had continued: for itself, too, and for ever.
+/// CLIENT UNBLOCK waits until all paused requests have continued, but must not wait for itself.
 #[test]
 fn an_unblocking_client_may_be_paused_itself() {
     let node = harness::node(&[]);
@@ -242,7 +240,7 @@ fn an_unblocking_client_may_be_paused_itself() {
     }
 }
 
-/// A wait that CLIENT UNBLOCK ends with an error counted as rejected, as if it had never begun.
+/// A wait that CLIENT UNBLOCK ends with an error has begun, so it does not count as rejected.
 #[test]
 fn a_wait_that_ends_with_an_error_has_failed() {
     let node = harness::node(&[]);
@@ -257,7 +255,7 @@ fn a_wait_that_ends_with_an_error_has_failed() {
     assert!(line.contains("rejected_calls=0,failed_calls=1"), "{line}");
 }
 
-/// If an administrator allowed strings longer than the memory, a short request ended the process.
+/// An administrator may allow strings longer than the memory. A short request must not end the process then.
 #[test]
 fn a_string_longer_than_the_memory_is_refused() {
     let node = harness::node(&["--proto-max-bulk-len", "1000000000000000000"]);
@@ -302,8 +300,7 @@ fn a_reload_reads_all_values_anew() {
     assert_eq!(says("DEBUG RELOAD NOFLUSH MERGE"), "+OK");
 }
 
-/// FLUSHALL must also remove the tracking data of connections that no longer track. It had been counted
-/// forever.
+/// FLUSHALL must also remove the tracking data of connections that no longer track, or it would be counted for ever.
 #[test]
 fn a_flush_forgets_what_was_remembered_for_those_who_are_gone() {
     let node = harness::node(&[]);
@@ -317,8 +314,7 @@ fn a_flush_forgets_what_was_remembered_for_those_who_are_gone() {
     assert!(says("INFO stats").contains("tracking_total_keys:0"));
 }
 
-/// INFO did not count the scripts that make room for others, as their number stays the same, and CONFIG
-/// RESETSTAT kept the count.
+/// INFO counts them although the number of scripts stays the same, and CONFIG RESETSTAT resets the count.
 #[test]
 fn scripts_that_make_room_are_counted() {
     let node = harness::node(&[]);
@@ -356,8 +352,7 @@ fn rounds_of_workers_are_counted() {
     harness::eventually("housekeeping is done", || figure("debug", "eventloop_duration_cron_sum") > 0.0);
 }
 
-/// For a script that only reads, the keys it has read are tracked, not all keys it may read. Changes of any
-/// declared key had caused invalidation messages.
+/// For a script that only reads, the keys that it has read are tracked, and not all that it declares.
 #[test]
 fn read_only_scripts_track_only_the_keys_they_read() {
     let node = harness::node(&[]);
@@ -373,9 +368,8 @@ fn read_only_scripts_track_only_the_keys_they_read() {
     assert_eq!(heard(), "+PONG");
 }
 
-/// Memory use stays below `maxmemory`, except for what a single request needs. It had exceeded the limit by
-/// up to twenty kilobytes: eviction candidates with long names, memory a thread had not reported yet, and the
-/// expiry records of each partition.
+/// Memory use stays below `maxmemory`, except for what a single request needs. That includes eviction candidates with
+/// long names, memory that a thread has not reported yet, and the expiry records of each partition.
 #[test]
 fn memory_stays_under_its_limit() {
     let node = harness::node(&[]);
@@ -405,7 +399,7 @@ fn memory_stays_under_its_limit() {
     }
 }
 
-/// Time stands still while a script runs, but a script that waits for a moment had never ended.
+/// Time stands still while a script runs, but a script that waits for a moment must still end.
 #[test]
 fn a_script_may_wait_for_a_moment() {
     let node = harness::node(&["--busy-reply-threshold", "50"]);
@@ -430,8 +424,7 @@ fn a_script_may_wait_for_a_moment() {
     assert_eq!(reply.to_string(), "\"still\"");
 }
 
-/// Some configurations for `redis-server` use `rename-command` to restrict commands; the node did not start
-/// with them.
+/// Some configurations for `redis-server` use `rename-command` to restrict commands, and a node must start with them.
 #[test]
 fn commands_may_have_other_names_or_none() {
     let node = harness::node(&[

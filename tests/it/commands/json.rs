@@ -109,7 +109,7 @@ fn results_that_explode_are_refused() {
     );
 }
 
-/// A path ran for seconds before it was refused, and each key or path of a request could take as long.
+/// With a budget for each key or path, a request could run for a multiple of the limit before it is refused.
 #[test]
 fn the_paths_of_a_request_have_one_budget() {
     let node = harness::node(&[]);
@@ -136,7 +136,7 @@ fn the_paths_of_a_request_have_one_budget() {
     );
 }
 
-/// These were refused for their shape, or for the number of their keys.
+/// Neither their shape nor the number of their keys is a reason to refuse these.
 #[test]
 fn work_in_proportion_to_the_documents_is_not_refused() {
     let node = harness::node(&[]);
@@ -162,7 +162,7 @@ fn work_in_proportion_to_the_documents_is_not_refused() {
     );
 }
 
-/// JSON.MGET with a costly path held its worker for seconds.
+/// JSON.MGET with a costly path may take seconds, and must not hold its worker for that long.
 #[test]
 fn others_are_served_while_many_paths_are_evaluated() {
     let node = harness::node(&["--workers", "1"]);
@@ -300,7 +300,7 @@ fn rewritten_commands_outlive_their_primary() {
     check(&mut client, &[read]);
 }
 
-/// It had removed an expired key, and so was logged. A replay has no budget, and ran it in full.
+/// The write removes an expired key, which is logged. A replay has no budget, so it would run the write in full.
 #[test]
 fn a_write_whose_path_is_refused_is_not_replayed() {
     let dir = shoal_testkit::TempDir::new().expect("a directory");

@@ -115,7 +115,7 @@ fn keys_that_nobody_touches_expire_and_everybody_is_told() {
     assert!(watcher.line("EXEC").expect("a reply").items().is_empty());
 }
 
-/// Commands that replace a value without reading it took an expired one for alive, so nobody heard that it had expired.
+/// A command that replaces a value without reading it must still announce that the old one has expired.
 #[test]
 fn a_key_past_its_time_expires_before_it_is_overwritten() {
     overwrite_expired_keys(&harness::node(&[]));
@@ -241,8 +241,8 @@ fn a_pause_keeps_keys_past_their_time() {
     assert_eq!(client.line("RANDOMKEY").expect("a reply").text(), None);
 }
 
-/// The memory of deleted values stayed with the process until the thread that had allocated it did so again. Without
-/// MEMORY PURGE, it is returned once no requests come.
+/// Memory must not stay with the process until the thread that has allocated it allocates again. Without MEMORY PURGE,
+/// it is returned once no requests come.
 #[test]
 fn freed_memory_is_returned_to_the_system() {
     let node = harness::node(&["--workers", "2"]);

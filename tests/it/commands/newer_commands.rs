@@ -209,7 +209,8 @@ fn a_group_with_a_budget_gets_each_entry_once_also_after_a_failover() {
     }
 }
 
-/// A stream may seem to have news although an attempt has found none. Attempts on all streams then followed each other without a pause.
+/// A stream may seem to have news although an attempt has found none. That must not cause one attempt on all streams
+/// after the other.
 #[test]
 fn a_reader_with_a_budget_waits_without_attempts() {
     let cluster = Cluster::start(3);

@@ -336,7 +336,7 @@ fn a_fast_load_into_a_small_cache_is_refused_before_searches_are() {
 mod long {
     use super::*;
 
-    /// Only the coordinator knew the old definitions, so the keys came back without their index.
+    /// If only the coordinator knew the old definitions, the keys would come back without their index.
     #[test]
     fn a_script_whose_node_dies_leaves_no_index_changed() {
         let mut cluster = Cluster::start(3);

@@ -30,7 +30,6 @@ fn assert_in_bulk(fault: &str, pipelines: &[Vec<String>]) {
     assert!(traffic.round_trips < TURNS as u64 / 2, "{fault}: {traffic:?}");
 }
 
-/// Each unanswered request took a round trip of its own.
 #[test]
 fn the_rest_of_a_pipeline_is_sent_again_together() {
     assert_in_bulk("KILL", &[turns("INCR a#; GET a#; APPEND b# x; INCR a#")]);

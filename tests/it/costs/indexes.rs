@@ -11,7 +11,7 @@ fn create(tenant: usize) -> String {
     format!("FT.CREATE i{tenant} PREFIX 1 t{tenant}: SCHEMA kind TAG")
 }
 
-/// Each change rebuilt all definitions, and copied all settings of the cluster.
+/// Checks that a change neither rebuilds all definitions nor copies all settings of the cluster.
 fn check_beside(others: usize, nodes: &[Server]) {
     let mut client = nodes[0].connect();
     pipeline(&mut client, (0..500).map(|key| format!("HSET t{key}:old kind a")));

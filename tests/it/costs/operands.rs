@@ -1,4 +1,4 @@
-//! A command on keys of several nodes fetched all their values, so a look at twenty members of a large set moved megabytes.
+//! A command on keys of several nodes fetches only what it needs: a look at twenty members of a large set moves no megabytes.
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
@@ -127,7 +127,7 @@ fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepa
     }
 }
 
-/// XREADGROUP fetched whole streams if it had CLAIM, or if its group was missing.
+/// XREADGROUP must not fetch whole streams, even if it has CLAIM or its group is missing.
 #[test]
 fn little_travels_of_a_stream_whose_entries_are_claimed() {
     // The idle times in the reply differ between the twins.

@@ -113,7 +113,7 @@ fn a_successor_has_an_item_as_memcached_requests_have_left_it() {
     assert_eq!(say("mg # v f c t"), format!("VA 5002 f7 c99 t-1 Z X\r\n<{value}>\r\n"));
 }
 
-/// Replicas were sent the whole stream for XIDMPRECORD. Now they run it.
+/// Replicas run XIDMPRECORD themselves, and are not sent the whole stream for it.
 #[test]
 fn a_successor_knows_a_recorded_message() {
     let cluster = Cluster::start(3);

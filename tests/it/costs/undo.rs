@@ -25,7 +25,7 @@ const MEASURE: &str = "local names = {stream = KEYS[1], list = KEYS[2], text = K
     end
     return used() - before";
 
-/// Each of these once saved all groups, consumers or producers of a stream, or a whole value.
+/// None of these may save all groups, consumers or producers of a stream, or a whole value.
 #[test]
 fn a_small_change_of_a_large_value_saves_little() {
     let cluster = Cluster::start_with(2, &[LONGEST_LEASE, "--region-auto", "no"]);

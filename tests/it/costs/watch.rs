@@ -40,7 +40,7 @@ fn a_watch_travels_with_its_read_and_sees_every_change() {
 
     say(&mut client, "CONFIG RESETSTAT; WATCH #; DEL #; MULTI; INCR #; EXEC");
     assert!(!say(&mut client, "INFO commandstats").contains("cmdstat_incr"));
-    // At the node with the key's replica, this never succeeded.
+    // This must also succeed at the node with the key's replica.
     for node in &cluster.nodes {
         assert_eq!(say(&mut node.connect(), "READONLY; WATCH #; GET #; MULTI; SET # 6; EXEC"), "[+OK]");
     }

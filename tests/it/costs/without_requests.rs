@@ -12,7 +12,7 @@ fn messages_sent(node: &Server) -> u64 {
     count.unwrap().parse().unwrap()
 }
 
-/// Leases of any length were renewed every 50 ms, and three nodes sent 230 messages a second.
+/// A long lease needs no renewal every 50 ms, which would take over 200 messages a second on three nodes.
 #[test]
 fn long_leases_take_few_messages() {
     // Nodes that report stalls keep their pace, as they would on an overloaded machine.

@@ -123,7 +123,7 @@ fn all_warn_of(cluster: &Cluster, wrong: Option<usize>) -> bool {
     })
 }
 
-/// Five seconds with one clock an hour ahead ended a third of all sessions, and nothing was logged.
+/// Checks that a clock which is an hour wrong for some seconds ends no session, and is reported.
 fn each_clock_is_wrong_in_turn(size: usize) {
     let Some(hosts) = Host::several(size) else { return shoal_testkit::missing("cc") };
     let cluster = with_sessions(&hosts, &[]);

@@ -73,7 +73,7 @@ fn assert_is_let_go(mut client: Client) {
 mod long {
     use super::*;
 
-    /// Such a node kept its clients for ever, and passed the health checks of load balancers.
+    /// Such a node must neither keep its clients for ever, nor pass the health checks of load balancers.
     #[test]
     fn clients_of_all_kinds_are_let_go_and_administrators_are_not() {
         let (sentinel_port, admin_port) = (free_port().expect("a port"), free_port().expect("a port"));
@@ -211,7 +211,7 @@ mod long {
         tokio::time::timeout(PATIENCE, heard).await.expect("events go on");
     }
 
-    /// Clients had timed out and written elsewhere. The node woke, and ran their old requests.
+    /// The other clients have timed out and written elsewhere, so their old requests must not run when the node wakes.
     #[test]
     fn after_a_freeze_only_the_requests_of_clients_that_still_wait_are_run() {
         let cluster = Cluster::start(3);

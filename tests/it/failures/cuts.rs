@@ -15,7 +15,7 @@ use crate::harness::network::{PORT, cluster, start, start_at};
 /// Enough keys for each node to serve some.
 const KEYS: usize = 40;
 
-/// A founder that was first reached from its own machine announced 127.0.0.1 to all members.
+/// A founder that is first reached from its own machine must not announce 127.0.0.1 to all members.
 #[test]
 fn nodes_of_one_machine_are_found_by_those_of_another() {
     let Some(network) = Network::new() else {
@@ -34,8 +34,7 @@ fn nodes_of_one_machine_are_found_by_those_of_another() {
 mod long {
     use super::*;
 
-    /// Clients of two nodes that reached a third one, but not each other, got no answer for each other's keys until the
-    /// network was mended.
+    /// The clients of both nodes must get answers for each other's keys while the network is cut.
     #[test]
     fn nodes_that_do_not_reach_each_other_are_linked_through_a_third() {
         let Some(network) = Network::new() else {
@@ -84,7 +83,7 @@ mod long {
             .expect("a count")
     }
 
-    /// Each link of a node that was cut off tried to connect every 50 ms, directly and through each relay.
+    /// The links of a node that is cut off must back off, both directly and through each relay.
     #[test]
     fn a_silent_network_is_not_flooded() {
         let Some(network) = Network::new() else {
@@ -101,8 +100,7 @@ mod long {
         cluster.settle(NODES);
     }
 
-    /// Links ended a second after the network between two nodes was cut. Requests that cannot be repeated failed, and copies
-    /// were given up and made anew.
+    /// If links ended with the cut, requests that cannot be repeated would fail, and copies would be given up and made anew.
     #[test]
     fn links_outlive_a_cut_between_two_nodes() {
         let Some(network) = Network::new() else {

@@ -17,9 +17,9 @@ use crate::harness::cluster::{
 };
 use crate::harness::{self, eventually};
 
-/// Client libraries reconnect after a closed connection but give up on unknown errors: worker processes had
-/// ended for good. In memcached's binary protocol, which has no such error, spymemcached took the next reply
-/// for the one that was missing, and returned other items' values.
+/// Client libraries reconnect after a closed connection, but give up on unknown errors, which ends worker processes for
+/// good. memcached's binary protocol has no such error, and without a reply spymemcached would take the next one for
+/// it, and return other items' values.
 #[test]
 fn an_unknown_outcome_is_told_or_closes_the_connection() {
     let cluster = Cluster::start_with(3, &["--cache", "loose db=1 replicated=no"]);
@@ -53,7 +53,7 @@ fn an_unknown_outcome_is_told_or_closes_the_connection() {
     );
 }
 
-/// Clients of other nodes were told that the outcome was unknown. Worker processes that waited for jobs ended.
+/// Clients of other nodes must not be told that the outcome is unknown: that ends worker processes which wait for jobs.
 #[test]
 fn what_a_killed_node_was_asked_is_answered_by_the_next() {
     let cluster = Cluster::start(3);
@@ -97,7 +97,7 @@ fn what_a_killed_node_was_asked_is_answered_by_the_next() {
     assert_eq!(blocked.recv().expect("a reply").items().last().and_then(Value::text), Some(&b"job"[..]));
 }
 
-/// Clients of memcached were told that the outcome was unknown, too, and lost their connection in the binary protocol.
+/// Clients of memcached must not get an unknown outcome either, which costs their connection in the binary protocol.
 #[test]
 fn changes_by_memcached_clients_are_answered_by_the_next_node_and_made_once() {
     let cluster = Cluster::start(3);
@@ -201,8 +201,7 @@ fn a_node_that_is_told_to_shut_down_hands_over_first() {
     });
 }
 
-/// Only one of two nodes has a vote. When it stopped, nothing could be agreed on: the other one served
-/// nothing until it was back.
+/// Only one of two nodes has a vote. It must hand that over when it stops, or the other would serve nothing until it is back.
 #[test]
 fn either_of_two_nodes_may_be_restarted() {
     for leaving in [0, 1] {
@@ -325,9 +324,8 @@ mod long {
         assert_eq!(replies[101..], ["\"new\""; 8]);
     }
 
-    /// A node that took over from a silent one left its part in a transaction to the coordinator, which had told only the
-    /// silent one how it ended: other requests for these keys waited for 2.5 s. Clients got UNKNOWN, as the replies of the
-    /// silent one were lost.
+    /// A node that takes over from a silent one must find out how its transactions have ended, as the coordinator may have told
+    /// only the silent one. Other requests for these keys must not wait longer than the failover, and no client may get UNKNOWN.
     #[test]
     fn transactions_on_several_nodes_outlive_one_of_them() {
         let cluster = Cluster::start(3);
@@ -414,8 +412,7 @@ mod long {
         });
     }
 
-    /// Clients of a stopping node did not always receive the results of requests that other nodes had executed
-    /// for them.
+    /// Other nodes may have executed these requests already, so their clients must get the results.
     #[test]
     fn a_node_that_stops_answers_what_its_clients_have_begun() {
         repeat_if_stalled(|| {

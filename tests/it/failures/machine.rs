@@ -86,8 +86,8 @@ fn place() -> (Place, TempDir) {
 mod long {
     use super::*;
 
-    /// If disks took longer to store a vote than the election timeout, there was no leader any more; and while
-    /// changes took long, failed nodes were not removed.
+    /// There must be a leader even if a disk takes longer to store a vote than the election timeout, and failed nodes
+    /// must be removed while changes take long.
     #[test]
     fn slow_disks_delay_what_is_agreed_on() {
         let Some((machines, mut cluster)) = three() else { return };
@@ -97,8 +97,8 @@ mod long {
             assert_eq!(made.to_string(), "+OK");
         };
         let slow = |ms| machines.iter().for_each(|machine| machine.slow_down(ms));
-        // The leader confirmed its leadership only after its own disk had finished: no node had a lease while a
-        // change was being agreed on.
+        // The leader must confirm its leadership without waiting for its own disk, or no node would have a lease while
+        // a change is being agreed on.
         for ms in [100, 700] {
             let (_, writers) = write_through_all(&cluster, "s", 100);
             slow(ms);

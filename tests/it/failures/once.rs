@@ -86,7 +86,7 @@ fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     assert_eq!((&stored, reply_to(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
 }
 
-/// No record could hold these answers, so their clients got UNKNOWN.
+/// No record can hold these answers, but their clients must not get UNKNOWN.
 #[test]
 fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     let (roles, long) = (Roles::of_tag(), format!("withheld{}", "x".repeat(2 << 20)));
@@ -105,8 +105,8 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     assert_eq!(reply_to(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
 }
 
-/// The recorded share of an MGET was merged twice, which lost a value. And a read was sent again although TAG.DEL, which may
-/// be sent again itself, had removed its key.
+/// The recorded share of an MGET must be merged only once. And a read must not be sent again after TAG.DEL, which may
+/// be sent again itself, has removed its key.
 #[test]
 fn recorded_reads_keep_their_values_and_their_places() {
     let roles = Roles::of_tag();
@@ -125,7 +125,7 @@ fn recorded_reads_keep_their_values_and_their_places() {
     assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
 }
 
-/// Its client got UNKNOWN. Sent again without a record, it would remove later writes.
+/// Its client must not get UNKNOWN. Sent again without a record, the flush would remove later writes.
 #[test]
 fn a_flush_runs_once() {
     let roles = Roles::of_tag();
@@ -165,7 +165,7 @@ fn a_swap_runs_once() {
     assert_eq!(replies(&mut client, 3), [":0", "+OK", ":100"]);
 }
 
-/// A new consumer got an empty reply, and a reader of `$` missed what was added before it had asked again.
+/// A new consumer must not get an empty reply, and a reader of `$` must get what is added before it has asked again.
 #[test]
 fn blocked_requests_go_on_waiting_and_miss_nothing() {
     let roles = Roles::of_tag();
@@ -195,7 +195,7 @@ fn blocked_requests_go_on_waiting_and_miss_nothing() {
     }
 }
 
-/// One partition has all their records, and kept only the last 64.
+/// One partition has the records of all their requests, and must keep more than the last few.
 #[test]
 fn pipelines_in_an_unsharded_database_get_no_error() {
     let (roles, is_over, rounds) =
@@ -233,7 +233,7 @@ fn pipelines_in_an_unsharded_database_get_no_error() {
     });
 }
 
-/// A partition that was taken over had its part of the transaction prepared, but not among its keys.
+/// A partition that is taken over may have its part of the transaction prepared, but not yet among its keys.
 #[test]
 fn commands_on_all_keys_see_an_acknowledged_transaction_whole() {
     let speeds = [(); 3].map(|()| Speed::new(Duration::ZERO));
@@ -263,8 +263,8 @@ fn commands_on_all_keys_see_an_acknowledged_transaction_whole() {
 mod long {
     use super::*;
 
-    /// The records of a busy partition were gone by the time of the retry, and a long answer had none. The second request
-    /// waited for the dead node until its link timed out.
+    /// A busy partition must keep the record until the retry, and a long answer needs one too. The second request must
+    /// not wait for the dead node until its link times out.
     #[test]
     fn a_write_runs_once_however_late_its_retry_busy_its_partition_and_long_its_answer() {
         let (roles, job) = (Roles::of_tag(), format!("job{}", "x".repeat(2 << 20)));
@@ -288,7 +288,7 @@ mod long {
         assert_eq!(replies(&mut client, 3), [":1", "\"1\"", ":1"]);
     }
 
-    /// The read, and the write that had changed nothing, ran again after the lock was released.
+    /// The read, and the write that has changed nothing, must not run again after the lock is released.
     #[test]
     fn what_changed_nothing_does_not_overtake_the_rest_of_its_pipeline() {
         for (roles, tag) in [(Roles::of(0, &["--sharded", "no"]), ""), (Roles::of_tag(), "{a}")] {

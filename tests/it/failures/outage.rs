@@ -50,7 +50,7 @@ fn a_witness_keeps_writes_for_a_silent_replica() {
     assert_eq!(harness::cluster::holders(&cluster.nodes[0], &key).len(), 2, "{}", cluster.logs());
 }
 
-/// PUBLISH went only to the nodes that serve keys.
+/// A witness serves no keys, but PUBLISH must reach it too.
 #[test]
 fn subscribers_at_a_witness_hear_the_messages_of_all_nodes_once() {
     let mut cluster = Cluster::start(2);
@@ -77,8 +77,8 @@ fn subscribers_at_a_witness_hear_the_messages_of_all_nodes_once() {
     }
 }
 
-/// Requests for many keys that were in progress when their node failed hung for ten seconds and then failed,
-/// if the keys were afterwards served by different nodes, one of which was the requesting node.
+/// A request for many keys may be in progress when their node fails. It must go on even if different nodes serve the
+/// keys afterwards, and one of them is the requesting node.
 #[test]
 fn requests_for_many_keys_go_on_at_those_who_take_over() {
     let mut cluster = Cluster::start(3);
@@ -106,7 +106,7 @@ fn requests_for_many_keys_go_on_at_those_who_take_over() {
     });
 }
 
-/// A node whose `join` addresses were all unreachable showed a cluster without nodes.
+/// A cluster without nodes would not tell the operator that all `join` addresses are unreachable.
 #[test]
 fn node_without_a_cluster_reports_the_addresses_it_tries() {
     let nobody = format!("127.0.0.1:{}", free_port().expect("a free port"));
@@ -123,7 +123,7 @@ fn node_without_a_cluster_reports_the_addresses_it_tries() {
     assert!(log.contains(&format!("nor does {nobody} answer")), "{log}");
 }
 
-/// Such a node waited for ever, and its log gave no reason.
+/// Such a node waits for ever, so its log must give the reason.
 #[test]
 fn node_that_is_told_to_join_itself_says_so() {
     let port = free_port().expect("a free port").to_string();
@@ -131,7 +131,7 @@ fn node_that_is_told_to_join_itself_says_so() {
     eventually(node.resp_addr(), "CLUSTER STATUS", |status| status.contains("names only this node itself"));
 }
 
-/// A number of copies greater than that of the nodes was accepted without a warning.
+/// More copies than there are nodes are accepted, but with a warning.
 #[test]
 fn copies_that_no_node_can_hold_are_missed_aloud() {
     let cluster = Cluster::start(2);
@@ -178,9 +178,8 @@ fn node_without_its_directory_replaces_its_former_member() {
 mod long {
     use super::*;
 
-    /// Two of three nodes failed at once. The survivor did not reply to some requests, CLUSTER STATUS among them,
-    /// or only after several deadlines, and reported that all was well. When one node returned, partitions that
-    /// only the other one had held prevented the others from being copied.
+    /// Two of three nodes fail at once. The survivor must answer all requests in time, including CLUSTER STATUS, and report the
+    /// outage. When one node returns, the partitions that only the other has must not keep the rest from being copied.
     #[test]
     fn lone_survivor_reports_outage_and_recovers() {
         let mut cluster = Cluster::start(3);
@@ -262,7 +261,7 @@ mod long {
         }
     }
 
-    /// The error took the place of what was left of an earlier reply, so a client read it as part of a value.
+    /// If the error took the place of what is left of an earlier reply, a client would read it as part of a value.
     #[test]
     fn an_error_does_not_end_up_in_a_value() {
         let cluster = Cluster::start(3);

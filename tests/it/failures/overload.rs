@@ -60,7 +60,7 @@ fn outlast_a_slow_command(seconds: u32) {
     assert!(cluster.logs().contains("a worker has been busy"), "{}", cluster.logs());
 }
 
-/// A command of two seconds cost its node's copies, and those of its replicas.
+/// A command of two seconds must cost neither its node's copies nor those of its replicas.
 #[test]
 fn a_slow_command_costs_no_copies() {
     repeat_if_stalled(|| outlast_a_slow_command(3));
@@ -121,7 +121,7 @@ mod long {
     use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-    /// After ten seconds, links ended and writes got UNKNOWN.
+    /// Links must outlast the ten seconds of that deadline, and writes must not get UNKNOWN.
     #[test]
     fn nor_does_a_command_that_outlasts_the_deadline_of_requests() {
         repeat_if_stalled(|| outlast_a_slow_command(13));
@@ -168,7 +168,6 @@ mod long {
         })
     }
 
-    /// Replicas were cut off about once a second.
     #[test]
     fn throttled_nodes_keep_their_copies_under_clients_that_retry() {
         let seconds =
@@ -184,7 +183,7 @@ mod long {
         });
     }
 
-    /// Catch-ups got a hundredth of an overloaded worker's time, so their streams timed out and began again.
+    /// Catch-ups need enough of an overloaded worker's time, or their streams time out and begin again.
     #[test]
     fn throttled_nodes_take_a_node_back_under_clients_that_retry() {
         repeat_if_stalled(|| {

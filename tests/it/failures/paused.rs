@@ -49,8 +49,8 @@ fn written(node: &Server, key: &str, write: &Value) -> Value {
     value
 }
 
-/// Reads waited for a replica to get a write, and the node lost the partition first. They got UNKNOWN, and their
-/// connections were closed.
+/// A read may wait for a replica to get a write, and its node lose the partition first. The read must not get UNKNOWN,
+/// nor its connection be closed.
 #[test]
 fn reads_of_unconfirmed_writes_are_answered_by_the_next_primary() {
     let cluster = start();
@@ -141,7 +141,7 @@ fn scripts_that_change_nothing_are_answered_by_the_next_primary() {
     assert_eq!(got[6], Value::Array(vec![value]));
 }
 
-/// If the node was paused amid a pipeline of GETs, the lease had ended by the time the replies were to leave.
+/// If the node is paused amid a pipeline of GETs, its lease has ended by the time the replies are to leave.
 #[test]
 fn reads_among_writes_to_other_keys_get_no_error() {
     let (cluster, is_over) = (start(), AtomicBool::new(false));

@@ -43,7 +43,7 @@ fn freeze(cluster: &Cluster, frozen: &Server, asked: &Server) {
 mod long {
     use super::*;
 
-    /// A node that froze every few seconds got its partitions back each time, and so caused one failover after another.
+    /// If a node that freezes every few seconds got its partitions back each time, it would cause one failover after another.
     #[test]
     fn a_flapping_node_serves_nothing_under_any_leader_until_it_has_recovered() {
         let cluster = Cluster::start_with(3, &["--cluster-lease-time", "1000"]);
@@ -78,7 +78,7 @@ mod long {
         assert_nothing_lost(&mut sick.connect(), "key", &written);
     }
 
-    /// A node that ran a fifth of the time kept its share, so that most requests for several keys waited for it.
+    /// If a node that runs a fifth of the time kept its share, most requests for several keys would wait for it.
     #[test]
     fn a_throttled_node_is_relieved_although_it_leads() {
         let cluster = Cluster::start_with(3, &["--cluster-lease-time", "2000"]);

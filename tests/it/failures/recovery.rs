@@ -1,5 +1,5 @@
-//! CLUSTER RECOVER FORCE. A cluster that had lost most of its voters served nothing for ever, and the only way out dropped
-//! all keys, users and settings.
+//! CLUSTER RECOVER FORCE: a cluster that has lost most of its voters serves again, and keeps its remaining keys, its
+//! users and its settings.
 
 use crate::harness::asking::says;
 use crate::harness::disk::Host;

@@ -393,7 +393,7 @@ fn start_again(cluster: &mut Cluster, seed: u64) {
 mod long {
     use super::*;
 
-    /// Such a key is copied far more often than a value, and ended the gateway.
+    /// Such a key is copied far more often than a value, and a gateway must reckon with that.
     #[test]
     fn huge_keys_in_transactions_end_no_coordinator() {
         let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);
@@ -420,7 +420,7 @@ mod long {
         }
     }
 
-    /// The messages of many scripts filled the memory while they waited for a member, and none was left to encode them.
+    /// The messages of many scripts may wait for a member. They must leave enough memory to encode them.
     #[test]
     fn messages_that_pile_up_leave_room_to_send_them() {
         let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);

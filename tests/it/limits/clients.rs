@@ -82,7 +82,7 @@ fn lcs_says_which_limit_it_has_met() {
     }
 }
 
-/// Each of them was visited for every 4 KB of the longest source.
+/// A missing source must not be visited for every 4 KB of the longest one.
 #[test]
 fn missing_sources_do_not_multiply_the_work_of_bitop() {
     let node = node(&[]);

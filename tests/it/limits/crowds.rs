@@ -1,4 +1,5 @@
-//! Hundreds of requests at once, each of which fits alone. Nothing bounded their sum, so they ended nodes that held 3 MB of keys.
+//! Hundreds of requests at once, each of which fits alone. Their sum must be bounded, or they could end a node that
+//! holds only 3 MB of keys.
 
 use super::campaign::assert_sound;
 use super::{LONG, assert_out_of_memory, capped_cluster, figure};
@@ -99,7 +100,7 @@ fn clients_that_never_read_do_not_keep_the_budget() {
     assert_eq!(client.recv_within(LONG).unwrap().expect("a reply").items().len(), PAGES);
 }
 
-/// The answers added up at the client's node, which replaced them by errors.
+/// The answers add up at the client's node. It must not replace them by errors, as their elements are already popped.
 #[test]
 fn a_pipeline_of_pops_through_a_small_node_loses_nothing() {
     const JOBS: usize = 200;
@@ -162,7 +163,8 @@ mod long {
         }
     }
 
-    /// A pop was refused for the memory that other transactions had at that moment, and the rest of its own was committed.
+    /// A pop must not be refused for the memory that other transactions have at that moment, while the rest of its own
+    /// is committed.
     #[test]
     fn crowds_of_transactions_pop_at_nearly_full_nodes() {
         const QUEUES: usize = 40;

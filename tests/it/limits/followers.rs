@@ -1,4 +1,4 @@
-//! Followers had a buffer each and no common bound, so a few that had stalled or left ended their node.
+//! The buffers of followers have a common bound, so a few that stall or leave do not end their node.
 
 use super::{capped, figure};
 use crate::harness::{eventually, raw, text};
@@ -28,7 +28,7 @@ fn write_beside_a_healthy_follower(node: &Server, megabytes: usize) {
 
 #[test]
 fn followers_that_stall_are_dropped_before_memory_runs_out() {
-    // With a long backlog, the healthy follower keeps as much as the others, and was dropped in their place.
+    // With a long backlog, the healthy follower keeps as much as the others, and must not be dropped in their place.
     for backlog in ["1mb", "200mb"] {
         let node = capped(400, &["--maxmemory", "50mb", "--repl-backlog-size", backlog]);
         let _stalled: Vec<_> = (2..8).map(|port| follower(&node, port)).collect();

@@ -1,4 +1,4 @@
-//! Each of these ended a node that had a memory limit, with or without `maxmemory`.
+//! Requests that must not end a node with a memory limit, with or without `maxmemory`.
 
 use super::{LONG, assert_out_of_memory, await_loaded, capped, capped_cluster, figure};
 use crate::harness::cluster::{key_at, signal};
@@ -26,7 +26,7 @@ fn repeat_until_full(client: &mut Client, head: &[&str]) -> usize {
 fn a_node_without_maxmemory_refuses_writes_at_its_limit_and_starts_again() {
     let mut node = capped(300, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
     let client = &mut node.connect();
-    // A replay made the check for memory again, and left the command out without a word if that failed.
+    // A replay must not check for memory again, and leave this command out.
     assert_eq!(client.line("SETRANGE large 50000000 x").unwrap(), Value::Int(50_000_001));
     let count = repeat_until_full(client, &["SET", "key:#", "@"]);
     assert!(count > 700, "only {count} keys fit");
@@ -130,7 +130,7 @@ fn a_copy_that_does_not_fit_is_not_begun() {
     }
 }
 
-/// Each command had room for its own copies, but the log got those of all commands at once.
+/// Each command has room for its own copies, but the log gets those of all commands at once.
 #[test]
 fn the_values_that_a_transaction_has_stored_count_until_it_ends() {
     for (member_bytes, commands) in [(1 << 20, 40), (20_000, 1500)] {
@@ -245,7 +245,7 @@ fn short_requests_do_not_overrun_a_small_replica() {
     assert_eq!(cluster.nodes[1].connect().call(&["STRLEN", &first]).unwrap(), Value::Int(60_000_001));
 }
 
-/// Each partition was sent the whole request.
+/// A partition must not be sent the whole request.
 #[test]
 fn a_read_of_many_streams_is_split_among_their_partitions() {
     let cluster = capped_cluster(&[400; 2], &[LONGEST_LEASE]);
@@ -270,7 +270,7 @@ fn an_element_that_cannot_be_copied_stays_in_its_list() {
     assert_eq!(text(&client.line("LMOVE jobs taken LEFT LEFT").unwrap()), "small");
 }
 
-/// The keys of a log were judged by a sample, which here meets the large value in some starts.
+/// A sample of the log's keys meets the large value in some starts, and would overrate the memory that they need.
 #[test]
 fn a_large_value_among_small_ones_does_not_keep_a_node_from_starting() {
     let mut node = capped(400, &["--appendonly", "yes", "--maxmemory", "30mb"]);
@@ -289,7 +289,7 @@ fn a_large_value_among_small_ones_does_not_keep_a_node_from_starting() {
 mod long {
     use super::*;
 
-    /// A value counted as empty if its partition was in use, or if it grew while its readers waited for its lock.
+    /// A value must count with its full size even if its partition is in use, or if it grows while its readers wait for its lock.
     #[test]
     fn readers_that_have_waited_for_a_large_value_do_not_all_copy_it() {
         let cluster = capped_cluster(
@@ -321,7 +321,7 @@ mod long {
         }
     }
 
-    /// Each of its writes had room. Its commit then copied them all, for the replicas and the logs.
+    /// Each of its writes has room, but its commit copies them all, for the replicas and the logs.
     #[test]
     fn a_script_whose_commit_does_not_fit_is_refused() {
         let args =

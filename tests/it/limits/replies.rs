@@ -160,7 +160,7 @@ fn a_snapshot_fails_if_it_has_no_memory_for_the_groups_of_a_stream() {
     assert_eq!(text(&client.line("SAVE").unwrap()), "OK");
 }
 
-/// Their names were not counted, and the snapshot copied them three times.
+/// A snapshot copies their names, so it must count them.
 #[test]
 fn a_snapshot_fails_if_it_has_no_memory_for_the_producers_of_a_stream() {
     for names in ["i .. ('x'):rep(40000), 'm'", "i, ('x'):rep(40000)"] {
@@ -212,7 +212,7 @@ fn a_long_acl_log_stays_within_the_memory() {
 mod long {
     use super::*;
 
-    /// Each answer was within the limit of its request, and together they ended the node.
+    /// Each answer is within the limit of its request, but together they exceed the node's memory.
     #[test]
     fn answers_that_wait_for_a_slow_node_end_no_node() {
         pile_up("MGET <late> <large>");

@@ -1,4 +1,4 @@
-//! A value of another server ended a node that had no memory for it.
+//! A value of another server must not end a node that has no memory for it.
 
 use super::{LONG, assert_out_of_memory, capped};
 use crate::harness::{eventually, eventually_within, patiently, text};

@@ -265,7 +265,7 @@ fn so_does_a_node_whose_other_keys_share_a_hash_tag() {
     assert!(lost <= 2, "{lost}");
 }
 
-/// A write was refused if the entries that had been sampled were all locked, although others could be evicted.
+/// A write must not be refused because the sampled entries are all locked.
 #[test]
 fn locked_keys_do_not_hide_those_that_can_be_evicted() {
     for (policy, lasting) in [("allkeys-random", 0), ("allkeys-adaptive", 0), ("volatile-lru", 1000)] {

@@ -28,7 +28,7 @@ fn reader(node: &Server, keys: &str) -> Client {
     client
 }
 
-/// The readers of keys that never change were kept for ever.
+/// The readers of keys that never change must not be kept for ever.
 #[test]
 fn caching_clients_that_have_gone_evict_no_keys() {
     let node = node(&[]);
@@ -76,7 +76,7 @@ fn all_nodes_forget_the_readers_that_have_gone_and_no_others() {
     }
 }
 
-/// A client that waited for keys of other nodes took 35 KB or more.
+/// This also holds for a client that waits for keys of other nodes.
 #[test]
 fn a_blocked_client_of_a_cluster_takes_little_memory() {
     const CLIENTS: u64 = 300;

@@ -17,7 +17,7 @@ fn used_memory(node: &Server) -> usize {
     figure(node, "used_memory")
 }
 
-/// Copies were made whatever the limit of their node, which then refused all writes.
+/// A node that took copies beyond its limit would refuse all writes.
 #[test]
 fn copies_that_do_not_fit_are_made_once_there_is_room() {
     const LIMIT: usize = 24 << 20;
@@ -143,7 +143,7 @@ fn await_sparing(cluster: &Cluster) {
     });
 }
 
-/// The node's share of each cache grew with its memory, but its quota did not.
+/// The node's share of each cache follows its memory, so its quota must too.
 #[test]
 fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
     let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru"];
@@ -155,7 +155,7 @@ fn quotas_hold_as_much_when_one_node_gets_more_memory_or_less() {
     }
 }
 
-/// The quota grew only with the node's copies, of which it had all before. But it now served four fifths of the keys.
+/// The node has all copies from the start, so their number does not grow. But it ends up serving four fifths of the keys.
 #[test]
 fn a_quota_without_replicas_grows_with_the_partitions_that_a_node_serves() {
     let cache = ["--cache", "pages", "db=0", "maxmemory=3mb", "policy=allkeys-lru", "replicated=no"];
@@ -178,7 +178,7 @@ fn set_limit(cluster: &Cluster, at: usize, mb: usize) {
 mod long {
     use super::*;
 
-    /// A `noeviction` cache at 73 % refused even rewrites once one of three nodes had died, as new copies filled the others.
+    /// When one of three nodes dies, new copies could fill the others. A `noeviction` cache at 73 % must still accept rewrites.
     #[test]
     fn rebuilt_copies_leave_headroom_and_give_way_to_writes_that_fitted_before() {
         let (limit, quota) = (format!("{LIMIT_MB}mb"), format!("maxmemory={LIMIT_MB}mb"));
@@ -208,7 +208,7 @@ mod long {
         }
     }
 
-    /// The other two evicted up to a third of the keys to make room for its copies.
+    /// The other two must not evict keys to make room for its copies.
     #[test]
     fn a_full_cache_keeps_its_keys_while_each_node_restarts_or_hangs() {
         for directives in [
@@ -260,7 +260,7 @@ mod long {
         }
     }
 
-    /// A node that came back left a thirty-second of its memory free, so the cluster had fewer copies after each restart.
+    /// If a returning node left a part of its memory free, the cluster would have fewer copies after each restart.
     #[test]
     fn a_node_that_evicts_nothing_takes_back_all_that_it_held() {
         let (mut cluster, mut keys) = filled_with_sessions(&[], 90);
@@ -279,7 +279,7 @@ mod long {
         assert_keys(&cluster, keys);
     }
 
-    /// A full cache of 1 MB kept a hundred partitions, with the keys of all other caches, at one copy.
+    /// A full cache of 1 MB must not keep partitions at one copy, as they also have the keys of all other caches.
     #[test]
     fn full_quotas_keep_no_partition_from_being_copied_and_lose_no_key() {
         let caches = [("jobs", "db=1", "policy=noeviction"), ("pages", "db=2", "policy=allkeys-lru")];

@@ -393,7 +393,7 @@ fn compare_names_each_difference() {
     assert_eq!([compare(&["--help"]).0, compare(&["one"]).0], [Some(0), Some(2)]);
 }
 
-/// No key event tells of reading, claiming and acknowledging, so finished jobs were delivered again.
+/// No key event tells of reading, claiming and acknowledging. Without that progress, finished jobs would be delivered again.
 #[test]
 fn consumer_groups_keep_their_progress_without_psync() {
     let Some(source) = source("redis-server", &["--rename-command", "psync", ""]) else { return };

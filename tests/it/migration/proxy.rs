@@ -340,7 +340,7 @@ async fn an_embedded_cache_is_a_client_of_the_servers() {
     assert_has(&all[0].connect_memcached().line("get k").unwrap(), "VALUE k");
 }
 
-/// Scripts run at the server, where they could call what `rename-command` had disabled.
+/// Scripts run at the server, which knows nothing of what `rename-command` has disabled here.
 #[test]
 fn scripts_obey_rename_command() {
     for program in ["redis-server", "redis-server-8", "valkey-server"] {

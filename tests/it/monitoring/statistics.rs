@@ -81,7 +81,7 @@ fn tags(cluster: &Cluster) -> [String; 3] {
     [1, 2, 0].map(|at| key_at(&cluster.nodes[at], "tag"))
 }
 
-/// A node counted what it served, for whichever node's client: a third of what its own clients had asked.
+/// A node counts what its own clients ask, and not what it serves for the clients of others.
 #[test]
 fn commands_count_at_their_clients_node_as_on_a_single_one() {
     let (cluster, single) = (Cluster::start(3), [harness::node(&[])]);

@@ -167,7 +167,7 @@ fn the_log_is_switched_at_run_time_and_starts_from_a_snapshot() {
     assert_eq!(pipeline(&mut host.start(), ["SELECT 2", "GET x"])[1], r#""4""#);
 }
 
-/// The first base had to wait for a snapshot, and another CONFIG SET meanwhile left a rewrite scheduled for ever.
+/// The first base may have to wait for a snapshot. Another CONFIG SET meanwhile must not leave a rewrite scheduled for ever.
 #[test]
 fn the_first_rewrite_ends_whatever_is_set_before_its_cut() {
     let Some(mut host) = Host::new(&["--rdb-key-save-delay", "300000"]) else { return };
@@ -261,7 +261,7 @@ fn a_disk_that_hangs_holds_up_writers_and_nobody_else() {
     assert_eq!(writer.recv().expect("a reply").to_string(), "+OK");
 }
 
-/// The writer appended nothing while it waited for a sync, but replies went on, so a killed process lost them all.
+/// Replies go on while the writer waits for a sync, so it must go on appending too.
 #[test]
 fn a_process_that_is_killed_during_a_sync_loses_no_acknowledged_write() {
     let Some(mut host) = Host::new(&["--appendonly", "yes"]) else { return };
@@ -293,7 +293,7 @@ fn the_sample_of_each_format_is_loaded() {
     assert_eq!(replies, [":32", r#""1.1""#, r#"["1" "2" "3"]"#, ":4", ":42", "+OK", r#""1""#]);
 }
 
-/// A script's FLUSHALL visited the partitions that the script did not hold one by one, and made a record of each.
+/// A script's FLUSHALL also reaches the partitions that the script does not hold, and must not make a record of each.
 #[test]
 fn a_script_that_flushes_is_logged_as_a_whole() {
     let Some(mut host) = Host::new(ALWAYS) else { return };

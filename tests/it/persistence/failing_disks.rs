@@ -88,7 +88,7 @@ fn no_copy_is_given_up_while_too_few_disks_work() {
     three.await_status(2, |status| three.held(status)[2] == Some((256, 0)));
     three.assert_writes(0, "second");
     three.0[2].set("full", true);
-    // Forwarded writes that could not be synced were each sent again for ten seconds.
+    // Forwarded writes that cannot be synced must not each be sent again for ten seconds.
     three.write(0, "third");
     let status = three.await_status(0, |status| status.matches("No other node can take").count() == 3);
     assert!(status.contains("; 0 with fewer"), "{status}");
@@ -96,7 +96,7 @@ fn no_copy_is_given_up_while_too_few_disks_work() {
     assert_ne!(says(&mut three.connect(1), "GET key0"), r#""refused""#);
 }
 
-/// A node that could not save refused the writes of all its partitions, although others could.
+/// Other nodes can save, so the writes of its partitions need not be refused.
 #[test]
 fn a_node_that_cannot_save_hands_over_its_partitions_and_keeps_its_copies() {
     let (args, unusable) = ([MODERATE_LEASE, "--save", "900 1"], "x".repeat(250));
@@ -127,7 +127,8 @@ fn the_status_warns_if_nodes_differ_in_persistence() {
 mod long {
     use super::*;
 
-    /// One full disk made a third of all writes fail, and all that were sent to its node, for as long as it stayed full.
+    /// One full disk must fail neither the writes to its node's partitions nor those of its node's clients for as long
+    /// as it is full.
     #[test]
     fn a_node_with_a_full_disk_hands_over_its_partitions_and_gets_them_back() {
         let Some(three) = Three::start("everysec") else { return };
@@ -147,7 +148,7 @@ mod long {
         assert_eq!(replies, [r#""second""#; KEYS]);
     }
 
-    /// With `always`, forwarded writes were sent again and again for ten seconds each, and the node was cut off and given
+    /// With `always`, forwarded writes must not be sent again for ten seconds each, nor the node be cut off and given
     /// copies in turns.
     #[test]
     fn writes_that_wait_for_a_disk_that_is_broken_or_hangs_are_confirmed_by_another_node() {
@@ -167,7 +168,7 @@ mod long {
         }
     }
 
-    /// The status said "0 that nobody serves" while partitions waited for the disk of a node that was down.
+    /// The status must not say "0 that nobody serves" while partitions wait for the disk of a node that is down.
     #[test]
     fn partitions_that_wait_for_a_disk_count_as_not_served_at_every_node() {
         let Some(mut three) = Three::start("everysec") else { return };

@@ -99,8 +99,8 @@ fn keys_become_evictable_only_if_they_were_or_the_user_insists() {
     }
 }
 
-/// RESTORE would lose flags, tags, locks and tombstones, and a cache would give the keys its default lifetime. The backup
-/// of a cluster had no tombstones.
+/// RESTORE would lose flags, tags, locks and tombstones, and a cache would give the keys its default lifetime. The
+/// backup of a cluster must have the tombstones too.
 #[test]
 fn all_that_a_backup_holds_arrives_and_is_copied() {
     let (source, dir) = (Cluster::start_with(2, &[MODERATE_LEASE]), directory());
@@ -303,7 +303,7 @@ fn each_partition_comes_from_its_latest_copy_among_the_files_of_members() {
     assert_eq!(ask_node(&target, "DBSIZE"), ":100");
 }
 
-/// A snapshot had only the first 100,000.
+/// This also holds for more than 100,000.
 #[test]
 fn a_backup_has_all_tombstones() {
     let (source, dir) = (node(&["--cache", "sessions", "db=0", "tombstone=1h"]), directory());
@@ -325,7 +325,7 @@ fn a_backup_has_all_tombstones() {
     );
 }
 
-/// The file was written once the data was loaded, so init scripts took a loading node for dead.
+/// Without the file, init scripts would take a loading node for dead.
 #[test]
 fn the_pid_file_is_there_while_loading_and_outlasts_a_second_start() {
     let (source, dir) = (node(&[]), directory());
@@ -345,7 +345,8 @@ fn the_pid_file_is_there_while_loading_and_outlasts_a_second_start() {
 mod long {
     use super::*;
 
-    /// A quota is per node: the one node that loaded the backup of three evicted a part of a cache before the others had joined.
+    /// A quota is per node. The one node that loads the backup of three must not evict a part of a cache before the
+    /// others have joined.
     #[test]
     fn no_quota_evicts_what_has_fitted_a_cluster() {
         let cache = ["--cache", "sessions", "db=0", "maxmemory=2mb", "policy=allkeys-lru"];

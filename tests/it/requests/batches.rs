@@ -154,7 +154,7 @@ fn increment_everywhere(cluster: &Cluster, clients: usize, rounds: i64) {
     });
 }
 
-/// Requests and replication had a connection each way: four for two workers, and one worker applied all that a node sent.
+/// Requests and replication share it, in both directions. So no single worker has to apply all that a node sends.
 #[test]
 fn two_workers_share_one_connection_for_all_their_traffic() {
     let [few, many] = [1, 3].map(|workers| {
@@ -166,7 +166,7 @@ fn two_workers_share_one_connection_for_all_their_traffic() {
     assert!(few <= 6 && many <= 8, "{few} connections with one worker, {many} with three");
 }
 
-/// A transaction on two partitions of one node waited for their replicas twice, and a read after it a third time.
+/// This holds for a transaction on two partitions of one node, and a read after it does not wait again.
 #[test]
 fn a_transaction_at_one_primary_waits_for_its_replicas_once() {
     let speed = Speed::new(Duration::ZERO);
@@ -240,7 +240,7 @@ fn a_read_after_a_message_sees_what_was_written_before_that() {
 mod long {
     use super::*;
 
-    /// Every PUBLISH asked every node. Here, one that is paused would hold it.
+    /// A node that is paused would hold up a PUBLISH that asked every node.
     #[test]
     fn messages_go_only_to_nodes_that_have_subscribers_for_them() {
         let cluster = Cluster::start_with(3, &STEADY);

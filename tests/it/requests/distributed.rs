@@ -39,8 +39,7 @@ pub fn texts(value: &Value) -> Vec<String> {
     all
 }
 
-/// Moves between keys and transactions run on the node of the keys; the keys had been copied to the client's
-/// node before, however large they were.
+/// Moves between keys and transactions run on the node of the keys, which may be too large to copy to the client's node.
 #[test]
 fn elements_move_between_partitions_without_their_keys() {
     let cluster = Cluster::shared();
@@ -81,7 +80,7 @@ fn elements_move_between_partitions_without_their_keys() {
     }
 }
 
-/// Clients that wait for several queues had all of them copied to their node for every job.
+/// A client that waits for several queues must not have all of them copied to its node for every job.
 #[test]
 fn one_of_several_keys_gives_its_element_wherever_it_is() {
     let cluster = Cluster::shared();
@@ -109,7 +108,7 @@ fn one_of_several_keys_gives_its_element_wherever_it_is() {
     }
 }
 
-/// Keys that were only read together with keys of other nodes were evicted first, as if nobody used them.
+/// Otherwise keys that are only read together with keys of other nodes would be evicted first.
 #[test]
 fn keys_read_across_nodes_count_as_used() {
     let exact_counters =
@@ -135,8 +134,7 @@ fn keys_read_across_nodes_count_as_used() {
     }
 }
 
-/// Replies of other nodes did not count as memory of the client, so `maxmemory-clients` did not limit how many of
-/// them a client could leave unread.
+/// `maxmemory-clients` must also limit how many of them a client can leave unread.
 #[test]
 fn unread_replies_of_other_nodes_count_as_memory_of_clients() {
     let cluster = Cluster::start_with(2, &["--maxmemory-clients", "3000000"]);
@@ -149,8 +147,7 @@ fn unread_replies_of_other_nodes_count_as_memory_of_clients() {
     eventually("it is disconnected", || info(&mut client, "evicted_clients") == 1);
 }
 
-/// MONITOR showed the requests executed on its node: a third of those of the node's own clients, and requests
-/// forwarded by other nodes.
+/// MONITOR shows all requests of the node's own clients, wherever they run, and none that other nodes forward.
 #[test]
 fn monitors_see_what_the_clients_of_their_node_ask() {
     let cluster = Cluster::start(3);
@@ -178,8 +175,7 @@ fn monitors_see_what_the_clients_of_their_node_ask() {
     }
 }
 
-/// Requests pipelined after one that waits on another node were executed immediately, and later ones only
-/// when the client sent more.
+/// Requests that follow one which waits on another node run when that has ended, without further input from the client.
 #[test]
 fn pipelined_requests_wait_for_a_blocked_request_elsewhere() {
     let cluster = Cluster::start(3);
@@ -207,9 +203,8 @@ fn pipelined_requests_wait_for_a_blocked_request_elsewhere() {
     }
 }
 
-/// For requests that several nodes answer, the part of the client's own node was executed after all later
-/// requests in the batch: with `DEL a b` and `GET a` in one pipeline, the old value was returned, and keys
-/// set right after a FLUSHALL were deleted.
+/// If several nodes answer a request, the part of the client's own node must also run before later requests. `GET a`
+/// behind `DEL a b` finds nothing, and keys that are set right after a FLUSHALL stay.
 #[test]
 fn a_pipeline_is_run_in_its_order_whichever_nodes_have_parts_in_it() {
     let cluster = Cluster::start(3);
@@ -258,8 +253,8 @@ fn a_pipeline_is_run_in_its_order_whichever_nodes_have_parts_in_it() {
     }
 }
 
-/// SSUBSCRIBE was forwarded to the node of the channel's slot, where the proxy connection was subscribed: the
-/// client received no messages, and all further requests between the two nodes were rejected.
+/// SSUBSCRIBE must not be forwarded to the node of the channel's slot. That would subscribe the proxy connection
+/// instead of the client, and all further requests between the two nodes would be rejected.
 #[test]
 fn shard_channels_are_heard_at_any_node() {
     let cluster = Cluster::shared();
@@ -370,8 +365,8 @@ fn commands_span_nodes() {
     talk.check("SINTERSTORE a", "-ERR wrong number of arguments for 'sinterstore' command");
 }
 
-/// On a connection that subscribes in RESP3, the client's own node refused its part of such commands, and the other
-/// nodes had run theirs.
+/// On a connection that subscribes in RESP3, the client's own node must run its part of such commands, as the other
+/// nodes run theirs.
 #[test]
 fn subscribers_may_use_keys_of_all_nodes() {
     let cluster = Cluster::start(3);
@@ -386,7 +381,7 @@ fn subscribers_may_use_keys_of_all_nodes() {
     }
 }
 
-/// Nobody told the reader, who waited on for ever.
+/// Otherwise the reader would wait for ever.
 #[test]
 fn readers_of_a_group_hear_that_their_stream_has_expired() {
     let node = crate::harness::node(&[]);
@@ -398,8 +393,7 @@ fn readers_of_a_group_hear_that_their_stream_has_expired() {
     assert!(reader.recv().expect("a reply").is_error());
 }
 
-/// A client wrote data and announced it in one batch. Other clients heard of it before the data was there, as
-/// another node had yet to write it.
+/// A client writes data and announces it in one batch. Others must not hear of it before the key's node has written it.
 #[test]
 fn announcements_in_a_batch_follow_the_writes() {
     let cluster = Cluster::start(3);
@@ -427,8 +421,7 @@ fn announcements_in_a_batch_follow_the_writes() {
     }
 }
 
-/// A client with unread messages, as those that subscribe or cache may have at any time, was never answered
-/// once memory was used up.
+/// Clients that subscribe or cache may have unread messages at any time, and must still be answered when memory is used up.
 #[test]
 fn messages_keep_no_request_waiting_where_memory_is_used_up() {
     let cluster = Cluster::start(2);
@@ -494,7 +487,7 @@ mod long {
         }
     }
 
-    /// Values of more than 64 MB interrupted replication, and reading one from another node never returned.
+    /// Values of more than 64 MB must not interrupt replication, and must be readable from another node.
     #[test]
     fn huge_values_are_copied_and_passed_on() {
         let mut cluster = Cluster::start(3);
@@ -519,13 +512,13 @@ mod long {
                 cluster.logs()
             );
         }
-        // The links kept the buffers that they had needed, and later values were evicted for them.
+        // The links must free the buffers that they have needed, or later values would be evicted for them.
         for node in &cluster.nodes {
             eventually("the memory is free", || info(&mut node.connect(), "used_memory") < 40 << 20);
         }
     }
 
-    /// A few bytes asked for gigabytes: the node that was asked wrote all answers at once, and the other collected them.
+    /// A few bytes can ask for gigabytes. The key's node must not write all answers at once, nor the client's node collect them.
     #[test]
     fn large_answers_do_not_pile_up() {
         let cluster = Cluster::start(3);
@@ -542,7 +535,7 @@ mod long {
         }
     }
 
-    /// Such a client was answered with an error as soon as one of its keys had another type, or never.
+    /// Such a client gets no error when one of its keys has another type, and is served once there is an element.
     #[test]
     fn blocked_clients_wait_on_while_keys_have_another_type() {
         let (cluster, alone) = (Cluster::start(3), crate::harness::node(&[]));

@@ -11,9 +11,8 @@ use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::text;
 use crate::requests::distributed::{Talk, texts};
 
-/// Transactions were forwarded as a whole to the node of their keys. There, SUBSCRIBE caused all further
-/// requests on that link to be rejected, and SELECT or CLIENT SETNAME changed the proxy connection instead of
-/// the client's own.
+/// Such a transaction must not be forwarded whole to the node of its keys. There, SUBSCRIBE would have all further requests on
+/// the link rejected, and SELECT or CLIENT SETNAME would change the proxy connection instead of the client's own.
 #[test]
 fn connection_commands_in_transactions_run_on_the_clients_node() {
     let cluster = Cluster::start(3);
@@ -46,8 +45,7 @@ fn connection_commands_in_transactions_run_on_the_clients_node() {
     }
 }
 
-/// A transaction that had to wait on the node of its keys left that link in queueing mode: requests of other
-/// clients were answered with QUEUED and never executed.
+/// If it left the link in queueing mode, requests of other clients would be answered with QUEUED and never run.
 #[test]
 fn a_transaction_that_waits_elsewhere_queues_nothing_of_others() {
     let cluster = Cluster::shared();
@@ -85,7 +83,7 @@ fn a_transaction_that_waits_elsewhere_queues_nothing_of_others() {
     });
 }
 
-/// A transaction that watched an absent key of another node failed if any key of its partition was removed.
+/// A transaction that watches an absent key of another node must not fail because another key of that partition is removed.
 #[test]
 fn a_removed_neighbour_is_no_change_of_an_absent_key() {
     let cluster = Cluster::shared();
@@ -107,8 +105,8 @@ fn a_removed_neighbour_is_no_change_of_an_absent_key() {
     assert!(done > 25, "{done} of 30{}", cluster.logs());
 }
 
-/// EXEC was acknowledged before its changes were visible on all nodes: a client that then listed all keys
-/// missed some, and frameworks that delete the keys they find left these behind.
+/// A client that lists all keys right after EXEC must find them on all nodes, or frameworks that delete the keys they
+/// find would leave some behind.
 #[test]
 fn keys_lists_the_changes_of_acknowledged_transactions() {
     let cluster = Cluster::shared();
@@ -123,8 +121,7 @@ fn keys_lists_the_changes_of_acknowledged_transactions() {
     }
 }
 
-/// Requests after a script that had to wait on another node were executed as soon as the script yielded to
-/// other clients.
+/// Requests after a script that waits on another node must not run when the script yields to other clients.
 #[test]
 fn pipelined_requests_wait_for_a_long_script() {
     let cluster = Cluster::start_with(2, &["--busy-reply-threshold", "50"]);
@@ -270,9 +267,8 @@ fn a_message_of_a_script_is_sent_once() {
     }
 }
 
-/// Django's channels are cleared by a script that calls KEYS, Bull's queues by a transaction with KEYS. Both
-/// were rejected; and a script that had been rejected once returned only the keys of the client's own node
-/// when it was run again.
+/// Django's channels are cleared by a script that calls KEYS, and Bull's queues by a transaction with KEYS. Both must
+/// get the keys of all nodes, also when the script is run again.
 #[test]
 fn transactions_and_scripts_find_keys_by_pattern_wherever_they_are() {
     let cluster = Cluster::shared();
@@ -357,8 +353,8 @@ fn a_script_that_strays_only_sometimes_never_fails() {
 mod long {
     use super::*;
 
-    /// Scripts that ran for longer than a lease and only read one of their keys were restarted repeatedly and
-    /// failed after ten seconds.
+    /// A script may run for longer than a lease, and only read one of its keys. It must not be restarted again and
+    /// again until it fails.
     #[test]
     fn transactions_longer_than_a_lease_change_several_nodes() {
         let cluster = Cluster::start(3);

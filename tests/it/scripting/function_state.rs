@@ -1,5 +1,5 @@
-//! A function that keeps state ran again when its script strayed or its transaction was retried, and in whichever machine
-//! was free. Its calls must see the state as on a single node: each once, one after the other.
+//! The calls of a function that keeps state must see it as on a single node: each once, one after the other. This also
+//! holds if its script strays or its transaction is retried, and whichever machine is free.
 
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::leases::MODERATE_LEASE;

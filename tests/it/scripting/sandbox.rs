@@ -38,8 +38,8 @@ const REACHABLE: &str = "
     reach(_G, getmetatable(''), getmetatable(1), getmetatable(cjson.null), getmetatable(reach))
 ";
 
-/// `pairs(redis)` returned the table behind the read-only one, and so did the metatable of strings. With it a user
-/// replaced `redis.call` in the scripts of all others.
+/// Neither `pairs(redis)` nor the metatable of strings may lead to the table behind a read-only one. With that, a user
+/// could replace `redis.call` in the scripts of all others.
 #[test]
 fn no_shared_table_can_be_changed() {
     let changes = [
@@ -75,7 +75,7 @@ fn no_shared_table_can_be_changed() {
             );
             assert_eq!(run(client, &body, as_function), "0", "{change}");
         }
-        // The place of an error was noted in the table that was raised.
+        // The place of an error must not be noted in the table that is raised.
         for raised in ["_G", "redis", "string"] {
             assert!(run(client, &format!("error({raised})"), as_function).starts_with("ERR unknown error"));
         }

@@ -21,7 +21,7 @@ fn fail_with(client: &mut Client, digest: &str, keys: &[&str], error: &str) {
     assert!(reply.is_error() && text(&reply).starts_with(error), "{reply}");
 }
 
-/// Routing took the reply for that of a node which lacks the script, and sent the request again with the source.
+/// Routing must not take the reply for that of a node which lacks the script, and send the request again with the source.
 #[test]
 fn a_script_that_writes_and_returns_noscript_runs_once() {
     let cluster = Cluster::start(2);
@@ -51,7 +51,7 @@ fn a_script_that_the_node_of_its_key_lacks_is_sent_there_and_runs_once() {
     assert_eq!(says(&mut client, &["GET", &far]), "1");
 }
 
-/// Routing took the reply for its own error, closed the connection, and counted an undecided transaction.
+/// Routing must not take the reply for its own error, close the connection, or count an undecided transaction.
 #[test]
 fn a_script_that_returns_unknown_keeps_its_connection() {
     let cluster = Cluster::start_with(2, &["--unknown-outcome", "close"]);

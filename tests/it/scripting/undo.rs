@@ -307,7 +307,8 @@ fn a_script_that_runs_again_finds_everything_as_it_was() {
     }
 }
 
-/// Only the expiry and the lock of a long string or a collection were saved. It expired in the first run, and the second one found no lock.
+/// The key expires in the first run, and the second must find it with its lock. So saving only the expiry and the lock
+/// of a long string or a collection is not enough.
 #[test]
 fn a_key_that_expires_when_it_is_unlocked_is_restored() {
     const SCRIPT: &str = "redis.call('item.unlock', KEYS[1], ARGV[1], 'pxat', 1)
@@ -328,7 +329,7 @@ fn a_key_that_expires_when_it_is_unlocked_is_restored() {
     }
 }
 
-/// An attempt that was undone had created, flushed or swapped watched keys, and the next one took that for a change.
+/// An attempt that is undone may have created, flushed or swapped watched keys. The next one must not take that for a change.
 #[test]
 fn what_is_undone_is_no_change_to_watch() {
     let cluster = Cluster::start(3);
@@ -351,7 +352,8 @@ fn what_is_undone_is_no_change_to_watch() {
     }
 }
 
-/// A transaction that only read pending entries again seemed to have changed nothing, and was undone.
+/// A transaction that only reads pending entries again has changed their counts, and must not be undone as if it had
+/// changed nothing.
 #[test]
 fn a_transaction_counts_the_deliveries_of_pending_entries() {
     let cluster = Cluster::shared();

@@ -22,7 +22,7 @@ fn run(node: &Server, requests: &[&str]) {
     }
 }
 
-/// The password of the default user admitted a node, whatever that user was allowed to do.
+/// The default user may have a password and few rights, while a node can do anything.
 #[test]
 fn a_password_admits_a_node_only_if_it_gives_all_rights() {
     let node = member_with(None, &[]);
@@ -64,7 +64,7 @@ fn a_node_does_not_get_past_client_certificates_or_a_unix_socket() {
     }
 }
 
-/// A hello got an HMAC under the secret in return, with which secrets could be tried at leisure.
+/// With an HMAC under the secret in return for a hello, a stranger could try secrets at leisure.
 #[test]
 fn a_stranger_gets_no_proof_whatever_version_it_claims() {
     for directive in ["--cluster-secret", "--requirepass"] {

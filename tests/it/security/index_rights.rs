@@ -3,7 +3,7 @@
 use crate::harness::node;
 use crate::scripting::scripts::pipeline;
 
-/// Only `~*` was enough, as no pattern matches the empty prefix.
+/// No pattern matches the empty prefix, so the star counts by itself: as `~*`, and as `%R~*` or `%W~*`.
 #[test]
 fn an_index_without_a_prefix_needs_the_star_for_reads_or_writes() {
     let server = node(&[]);

@@ -1,4 +1,4 @@
-//! Settings that protect something are obeyed or refused. They used to be accepted without effect.
+//! Settings that protect something are obeyed or refused, and never accepted without effect.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -179,7 +179,6 @@ fn a_failing_command_in_a_log_of_redis_stops_the_start_if_asked() {
     );
 }
 
-/// The binary protocol refused every request of a user with limited rights.
 #[test]
 fn a_limited_user_speaks_the_binary_protocol() {
     let node = harness::node(&[
@@ -214,7 +213,7 @@ fn a_limited_user_speaks_the_binary_protocol() {
     }
 }
 
-/// A script that has strayed before runs as a distributed transaction, which got past the check.
+/// A script that has strayed before runs as a distributed transaction, which needs the check too.
 #[test]
 fn no_script_reads_stale_data_in_a_cluster() {
     let cluster = harness::cluster::Cluster::start_with(2, &[LONGEST_LEASE]);
@@ -265,7 +264,7 @@ fn writes_beyond_the_buffer_of_a_full_sync_wait_at_the_source() {
     assert!(ask_node(&node, "INFO replication").contains("shoal_import_full_syncs:1"));
 }
 
-/// The slow log showed the password in `ACL DRYRUN user AUTH password`.
+/// The slow log must also hide the password in `ACL DRYRUN user AUTH password`.
 #[test]
 fn no_log_or_monitor_shows_a_password_in_a_nested_or_mistyped_request() {
     let node = harness::node(&["--slowlog-log-slower-than", "0", "--loglevel", "debug"]);

@@ -293,7 +293,7 @@ mod long {
         site.round(&lines(1));
         site.await_none(&["links_encrypted"]);
         site.assert_only_new_secrets();
-        // The hash function came from the secret, so scans would miss keys after a failover.
+        // The hash function must not change with the secret, or scans would miss keys after a failover.
         site.add();
         site.settle();
         assert_eq!(site.orders(), orders);

@@ -1,4 +1,4 @@
-//! `--check-config` passed files with which no node starts, so the operator learned of them only once the first node was down.
+//! `--check-config` fails for files with which no node starts, so that the operator learns of them before the first node is down.
 
 use crate::harness;
 use crate::harness::cluster::{SETTLES, Writer, member_with};

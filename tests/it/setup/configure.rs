@@ -63,7 +63,7 @@ fn ports_of(args: &[&str]) -> Option<Vec<u16>> {
     Some(ports)
 }
 
-/// A redis.conf that allows only a Unix socket left all keys open on port 11211.
+/// A redis.conf that allows only a Unix socket must not leave all keys open on port 11211.
 #[test]
 fn no_port_opens_that_the_configuration_does_not_expect() {
     let dir = TempDir::new().expect("a directory");
@@ -170,7 +170,7 @@ fn a_password_that_is_not_utf_8_admits_clients_and_nodes() {
     });
 }
 
-/// The new sockets shared the port with the other process, which lost half of its clients.
+/// If the new sockets shared the port, the other process would lose half of its clients.
 #[test]
 fn bind_does_not_take_the_port_of_another_process() {
     let first = harness::node(&[]);

@@ -1,5 +1,5 @@
-//! An operator edits the files of a cluster's nodes, and restarts them. Such edits used to be ignored: a user who was removed from
-//! every file could still log in.
+//! An operator edits the files of a cluster's nodes, and restarts them. The edits take effect: a user who is removed
+//! from every file can no longer log in.
 
 mod broken;
 mod model;

@@ -38,7 +38,7 @@ fn shutdown_stops_in_good_order() {
     assert!(client.closes());
 }
 
-/// While memory grew, the operating system cleared two megabytes at a time, and all clients had to wait.
+/// With huge pages, the operating system clears two megabytes at a time while memory grows, and all clients have to wait.
 #[test]
 fn memory_grows_by_small_pages_unless_told_otherwise() {
     for (directives, enabled) in [(&[][..], "0"), (&["--disable-thp", "no"], "1")] {
@@ -63,7 +63,7 @@ fn a_port_in_use_is_said_so() {
     assert!(said.contains(&port) && said.contains("--port sets another port"), "{said}");
 }
 
-/// It was recommended to choose another port.
+/// Advice to choose another port would mislead here.
 #[test]
 fn an_address_of_another_machine_is_said_so() {
     let output =
@@ -73,7 +73,7 @@ fn an_address_of_another_machine_is_said_so() {
     assert!(said.contains("`bind` names an address"), "{said}");
 }
 
-/// It had replaced the Unix socket of the node that runs before it found the port in use.
+/// The second node must find the port in use before it replaces the Unix socket of the one that runs.
 #[test]
 fn a_node_started_twice_by_mistake_keeps_its_unix_socket() {
     let path = std::env::temp_dir().join(format!("shoal-twice-{}", std::process::id()));
@@ -85,7 +85,7 @@ fn a_node_started_twice_by_mistake_keeps_its_unix_socket() {
     UnixStream::connect(&path).expect("the node still listens");
 }
 
-/// The other nodes continued on their own, in a cluster that did not exist or was a different one.
+/// The other nodes must not go on by themselves, in a cluster that does not exist or is a different one.
 #[test]
 fn three_nodes_of_which_one_finds_its_port_in_use_end_and_say_so() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -101,8 +101,7 @@ fn three_nodes_of_which_one_finds_its_port_in_use_end_and_say_so() {
     assert!(said.contains(&format!("use ports {port} to ")), "{said}");
 }
 
-/// Workers share their port, so a second node on the same port started and received half of the connections
-/// of the first.
+/// Workers share their port, so a second node could start on the same one, and get half of the first node's connections.
 #[test]
 fn a_port_of_another_node_is_said_so_by_its_directive() {
     let (dir, other) = (TempDir::new().expect("a directory"), free_port().expect("a free port").to_string());

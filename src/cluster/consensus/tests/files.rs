@@ -49,8 +49,7 @@ fn a_node_alone_serves_at_once_and_after_a_restart() {
     });
 }
 
-/// If a follower purged its log and died before it stored the snapshot that replaces it, it could not start
-/// again.
+/// A follower that purges its log first, and dies before it has stored the snapshot, cannot start again.
 #[test]
 fn the_log_is_purged_once_the_disk_has_the_snapshot_that_replaces_it() {
     run(async {
@@ -244,7 +243,7 @@ fn a_full_disk_stops_the_group_on_that_node_and_says_so() {
     });
 }
 
-/// A member started from an earlier copy of its `dir`, and the leader stopped for good.
+/// A member may start from an earlier copy of its `dir`. That must not stop the leader.
 #[test]
 fn a_member_whose_file_has_gone_back_catches_up() {
     run(async {

@@ -118,8 +118,8 @@ impl Running {
     }
 }
 
-/// The last vote of a shrinking cluster went to the member with the least identifier, which then stopped without
-/// handing it over, as it did not lead.
+/// The last vote of a shrinking cluster must not go to a member that is about to stop: unless it leads, it cannot hand
+/// the vote over.
 #[test]
 fn members_leave_one_by_one_in_any_order() {
     run(async {
@@ -163,7 +163,7 @@ fn every_size_is_reached_from_every_other() {
     });
 }
 
-/// If a leader died between forgetting a member and taking its vote, that vote was needed for ever.
+/// A leader may die between forgetting a member and taking its vote. That vote must not be needed for ever.
 #[test]
 fn a_forgotten_member_loses_its_vote() {
     run(async {

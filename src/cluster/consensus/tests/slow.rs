@@ -15,7 +15,7 @@ async fn fail_over(cluster: &Cluster, nodes: &[Consensus]) {
     }
 }
 
-/// The library took the interval of heartbeats, 75 ms, for the time that an answer may take.
+/// An answer may take longer than the interval of heartbeats, 75 ms, which the library also uses as its timeout.
 #[test]
 fn a_leader_is_replaced_at_round_trips_of_200_ms() {
     run(async {
@@ -35,7 +35,7 @@ fn with_longer_leases_a_leader_is_replaced_at_round_trips_of_500_ms() {
     });
 }
 
-/// An entry that took longer than the library waits was sent again and again, and nothing else was agreed on.
+/// An entry may take longer than the library waits. If it were sent again each time, nothing else would be agreed on.
 #[test]
 fn a_large_change_is_sent_once_however_long_that_takes() {
     run(async {

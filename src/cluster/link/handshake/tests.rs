@@ -43,7 +43,8 @@ fn equal_secrets_meet_and_others_do_not() {
     }
 }
 
-/// Without a configured secret any program of the machine could act as a node, whatever password clients need.
+/// Even without a configured secret, other programs of the machine must not be able to act as nodes: that would bypass
+/// the clients' password.
 #[test]
 fn members_know_each_other_without_a_secret() {
     let member = |node, key| Identity { key, is_open: false, ..identity(node, "") };
@@ -103,7 +104,7 @@ fn random_messages_never_panic() {
     }
 }
 
-/// The listening side sent its proof to whoever connected, who could then try secrets at leisure.
+/// Whoever gets the listening side's proof can try secrets against it at leisure.
 #[test]
 fn the_answer_to_a_stranger_depends_on_no_secret_and_names_nobody() {
     let hello = hello(&identity(1, ""), &[1; 32]);

@@ -171,7 +171,7 @@ pub(super) fn with_number(line: &str, number: usize) -> String {
     line.replace(" N", &format!(" {number}")).replace("-N", &format!("-{number}"))
 }
 
-/// Each change of a large value that a full sync had not reached yet sent the whole value to all replicas.
+/// A change of a large value that a full sync has not reached yet must not send the whole value to all replicas.
 #[test]
 fn large_values_change_while_they_are_synced() {
     let replacements = [

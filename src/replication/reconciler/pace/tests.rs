@@ -53,7 +53,7 @@ impl Link {
     }
 }
 
-/// Beside a single client, two parts were sent every 2 ms, whatever the link could take.
+/// The rate must follow what the link can take, also beside a single client.
 #[test]
 fn a_missing_copy_fills_the_link_and_delays_clients_little() {
     for link in [10, 120, 400] {

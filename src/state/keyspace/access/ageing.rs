@@ -96,7 +96,7 @@ mod tests {
     use crate::state::keyspace::partition::partition_of;
     use crate::store::entry::{Extras, Payload};
 
-    /// After 24 days, a key that was never used counted as just used.
+    /// After 24 days, an unused key must not count as just used.
     #[test]
     fn an_unused_key_stays_old() {
         const HOUR_S: u64 = 3600;

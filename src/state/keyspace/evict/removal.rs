@@ -183,7 +183,7 @@ mod tests {
     use crate::store::entry::{Extras, Payload};
     use crate::store::hasher::hash;
 
-    /// What had been sampled before a partition was handed over was then removed from the copy alone.
+    /// A key may be sampled before its partition is handed over. It must not then be removed from the copy alone.
     #[test]
     fn only_the_primary_evicts() {
         let mut config = Config::default();

@@ -87,7 +87,7 @@ fn the_parts_of_a_request_are_heard_in_the_order_of_its_keys() {
     assert_eq!(node.heard, ["from", "between", "to"]);
 }
 
-/// The part without the message was released alone, and the next write to its key was heard first.
+/// If the part without the message were released alone, the next write to its key would be heard first.
 #[test]
 fn the_transaction_of_a_dead_node_waits_for_all_its_parts() {
     let part = |key, text: Option<&str>| Notice {

@@ -90,7 +90,7 @@ mod tests {
         }
     }
 
-    /// One BCAST client made each write visit all caching clients.
+    /// One BCAST client must not make each write visit all caching clients.
     #[test]
     fn a_key_meets_few_of_many_prefixes() {
         let mut index = Prefixes::default();

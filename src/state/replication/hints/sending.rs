@@ -216,8 +216,8 @@ mod tests {
         assert!(!stream.is_safe(second));
     }
 
-    /// The link to a silent replica ended, and cutting it off took long. Meanwhile the hint holders were changed, and when the
-    /// replica took over, it did not ask those that had its entries.
+    /// Cutting off a silent replica may take long after its link ends. If the hint holders changed meanwhile and the
+    /// replica took over, it would not ask those that have its entries.
     #[test]
     fn hint_holders_are_relied_on_until_the_replica_is_cut_off() {
         let cluster = Cluster::default();

@@ -78,7 +78,6 @@ fn a_rest_holds_only_requests_for_several_locks_that_have_waited() {
     assert!(queue.take_all(&locks, 0..3).is_some());
 }
 
-/// All requests that had found a lock in use took their turns one by one, under one mutex.
 #[test]
 fn requests_without_a_common_lock_have_their_turns_at_once() {
     let queue = Queue::new(2);

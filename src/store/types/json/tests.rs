@@ -346,7 +346,7 @@ fn paths_have_limits() {
     }
 }
 
-/// The limit refused a join of 1,000 values with 1,500, and one pass of an ordinary regular expression over 100 KB.
+/// The limits allow a join of 1,000 values with 1,500, and one pass of an ordinary regular expression over 100 KB.
 #[test]
 fn ordinary_filters_stay_within_the_limits() {
     let numbers = |range: std::ops::Range<u32>| Vec::from_iter(range);

@@ -189,8 +189,8 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// A text whose length was not in its shortest encoding was not found in a long listpack. A sorted set then
-/// stored the member twice, and still read it after one of the two had been freed.
+/// A search in a long listpack would miss a text whose length is not in its shortest encoding. A sorted set would then
+/// store the member twice, and read it after one of the two is freed.
 #[test]
 fn overlong_encodings_are_normalised() {
     let long: Vec<u8> = [&[0xE0, 27][..], &[b'v'; 27], &[29]].concat();

@@ -162,8 +162,7 @@ fn wide(elements: &Listpack) -> Listpack {
     Listpack::from_bytes(&bytes).expect("valid")
 }
 
-/// Marking an entry as deleted shortened its flags and moved the entries after it, so a trim marked the wrong
-/// entries.
+/// Marking an entry as deleted may shorten its flags and move the entries after it. A trim must still mark the right ones.
 #[test]
 fn a_trim_marks_the_first_entries_however_a_dump_spells_their_flags() {
     let mut stream = Stream::new();
@@ -176,8 +175,7 @@ fn a_trim_marks_the_first_entries_however_a_dump_spells_their_flags() {
     assert_eq!(left, (21..=30).collect::<Vec<_>>());
 }
 
-/// RESTORE accepted a stream whose last id was below those of its entries. After the next XADD, RESTORE
-/// rejected the stream's own dump.
+/// If a stream's last id were below those of its entries, RESTORE would reject the stream's own dump after the next XADD.
 #[test]
 fn a_dump_whose_ids_do_not_ascend_is_refused() {
     let limits = StreamLimits { max_bytes: 0, max_entries: 2 };

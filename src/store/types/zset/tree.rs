@@ -608,7 +608,7 @@ mod tests {
 
     const MANY: u64 = if cfg!(miri) { 120 } else { 30_000 };
 
-    /// After a full leaf, each entry got a leaf of its own, of 160 bytes, if it preceded the previous one.
+    /// After a full leaf, an entry that precedes the previous one must not get a leaf of its own, which takes 160 bytes.
     #[test]
     fn descending_growth_above_others_fills_the_leaves() {
         for below in [LEAF, LEAF * FAN] {

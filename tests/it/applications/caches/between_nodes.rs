@@ -7,8 +7,8 @@ use crate::harness::leases::MODERATE_LEASE;
 use crate::harness::text;
 use shoal_testkit::resp::Client;
 
-/// Moves were turned into pushes, which a tombstone drops, so the element was in neither key. Copies lacked the
-/// tombstones, and were renewed whether or not the command used them.
+/// A move must not be turned into a push: a tombstone drops that, and the element would be in neither key. Copies need
+/// the tombstones too, and only the keys that the command uses are renewed.
 #[test]
 fn a_command_follows_the_rules_wherever_its_keys_lie() {
     let cache = "c db=1 tombstone=1h ttl=1d sliding=yes";

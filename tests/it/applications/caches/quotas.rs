@@ -158,7 +158,7 @@ fn a_cache_without_replicas_has_one_copy_that_moves_with_its_partitions_and_dies
     check(&mut client, &[("SELECT 2", "+OK"), ("DBSIZE", ":100")]);
 }
 
-/// Each node evicted its share, and asked the others to evict what they had evicted already.
+/// Each node evicts its share, and must not ask the others to evict what they have evicted already.
 #[test]
 fn a_lower_quota_evicts_only_the_excess() {
     let cache = "c db=0 maxmemory=20mb policy=allkeys-lru";

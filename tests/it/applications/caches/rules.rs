@@ -128,7 +128,7 @@ fn a_tombstone_drops_plain_writes_and_nothing_else() {
     check(&mut client, &[("SET k v", "+OK"), ("EXISTS k", ":1")]);
 }
 
-/// With NX behind its tags, a SET was answered with OK and dropped.
+/// A SET with NX behind its tags must be stored, and not answered with OK and dropped.
 #[test]
 fn an_option_behind_tags_passes_a_tombstone_and_a_tag_of_its_name_does_not() {
     let node = node(&["--cache", "c db=0 tombstone=1h"]);

@@ -7,7 +7,7 @@ use super::{Site, after, hear, increments_and, on_redis_and_three_nodes};
 use crate::harness::asking::ask;
 use crate::harness::eventually;
 
-/// In a script or transaction they counted those of one node. Redisson stops announcing when PUBLISH returns 0.
+/// This also holds in scripts and transactions. Redisson stops announcing when PUBLISH returns 0.
 #[test]
 fn counts_are_those_of_the_cluster() {
     on_redis_and_three_nodes(

@@ -114,7 +114,7 @@ fn a_pipeline_that_is_cut_short_announces_no_push_that_never_ran() {
 mod long {
     use super::*;
 
-    /// A MULTI with PUBLISH got UNKNOWN, and Celery marked a successful task as failed.
+    /// If a MULTI with PUBLISH gets UNKNOWN, Celery marks a successful task as failed.
     #[test]
     fn transactions_whose_replies_die_with_their_node_are_heard_once() {
         let mut scene = Scene::new();

@@ -55,7 +55,7 @@ fn announce(client: &mut Client, keys: &[String], when: &str) -> Vec<String> {
 mod long {
     use super::*;
 
-    /// What was published while the node was down was lost, and its subscribers went on as if nothing had happened.
+    /// A node misses what is published while it is down, so its subscribers must not go on as if nothing had happened.
     #[test]
     fn clients_of_a_paused_node_get_everything_or_are_closed() {
         let cluster = Cluster::start_with(3, &[&FAILING[..], &["--notify-keyspace-events", "E$"]].concat());
@@ -94,7 +94,7 @@ mod long {
         }
     }
 
-    /// A node that woke from a pause passed on its own clients' messages before it learned that it had missed earlier ones.
+    /// A node that wakes from a pause must learn whether it has missed messages before it passes on those of its own clients.
     #[test]
     fn a_node_without_a_lease_holds_messages_back() {
         let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);
@@ -120,7 +120,7 @@ mod long {
         }
     }
 
-    /// The node confirmed a subscription before the others knew of it, and their scripts sent it nothing.
+    /// The other nodes must know of a subscription before it is confirmed, or their scripts would send it nothing.
     #[test]
     fn a_subscription_that_a_restarted_node_has_confirmed_misses_nothing() {
         let mut cluster = Cluster::start_with(3, &FAILING);

@@ -12,7 +12,7 @@ use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::slow_way::{Speed, distant};
 use crate::harness::text;
 
-/// A PUBLISH overtook the message of an earlier script or transaction, and earlier keyspace events.
+/// A PUBLISH overtakes neither the message of an earlier script or transaction, nor earlier keyspace events.
 #[test]
 fn messages_belong_to_their_writes() {
     on_redis_and_three_nodes(
@@ -143,7 +143,7 @@ fn events_and_messages_keep_their_order(site: &Site) {
     }
 }
 
-/// Each PUBLISH waited for the SET before it, and the next SET for that PUBLISH.
+/// A PUBLISH must not cost a round trip for the SET before it, nor the next SET one for that PUBLISH.
 #[test]
 fn a_pipeline_of_writes_and_messages_takes_no_round_trip_for_each_pair() {
     const PAIRS: u32 = 300;

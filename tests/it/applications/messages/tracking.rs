@@ -11,7 +11,7 @@ use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
 
-/// The invalidation came later, from the key's node. Meanwhile the client read the old value from its cache.
+/// If the invalidation came later, from the key's node, the client would read the old value from its cache meanwhile.
 #[test]
 fn a_caching_client_reads_its_own_writes() {
     on_redis_and_three_nodes(
@@ -24,7 +24,7 @@ fn a_caching_client_reads_its_own_writes() {
     );
 }
 
-/// BCAST showed a user who was confined to one cache the key names of the others.
+/// BCAST must not show a user who is confined to one cache the key names of the others.
 #[test]
 fn a_user_hears_only_of_its_own_keys() {
     let cluster = Cluster::start_with(3, &CALM);

@@ -190,7 +190,7 @@ fn its_own_defaults_reach_neither_a_file_nor_a_user_that_is_open_to_all() {
     assert_eq!(fs::read_to_string(dir.join("app.conf")).unwrap(), "aclfile users.acl\n");
 }
 
-/// With `--port 0` and a Unix socket, the other ports had no password.
+/// With `--port 0` and a Unix socket, the other ports need the password too.
 #[test]
 fn no_port_is_open_beside_a_unix_socket() {
     fn first_line(mut stream: impl Read + Write, request: &str) -> String {

@@ -56,7 +56,7 @@ fn errors_of_the_server_and_the_directory_reach_the_program() {
     assert!(refusal(&dir, &["--shared", "run/cache/server.log"]).contains("not a directory"));
 }
 
-/// The server of the killed holder went on starting, and made that of the next one fail.
+/// The server of the killed holder may go on starting. That must not make the server of the next one fail.
 #[test]
 fn a_worker_that_dies_while_it_starts_the_server_fails_no_other() {
     for _ in 0..5 {
@@ -70,7 +70,7 @@ fn a_worker_that_dies_while_it_starts_the_server_fails_no_other() {
     }
 }
 
-/// A member of the directory's group could make `server.json`, and then read the password in it.
+/// A member of the directory's group who could make `server.json` could then read the password in it.
 #[test]
 fn no_other_user_can_prepare_the_listing() {
     let dir = TempDir::new().unwrap();

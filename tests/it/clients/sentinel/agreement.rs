@@ -37,7 +37,7 @@ fn port(node: &Server) -> String {
     node.resp_addr().port().to_string()
 }
 
-/// Each node named itself. Redisson asks any sentinel every second, and took each other answer for a failover.
+/// Redisson asks any sentinel every second, and takes each different answer for a failover.
 #[test]
 fn every_reply_of_every_sentinel_has_the_same_master() {
     let cluster = Cluster::start_with(3, &[LONG_LEASE]);

@@ -53,7 +53,7 @@ async fn a_node_leaves_its_process_as_it_is() {
     assert_ne!(limits(), before);
 }
 
-/// A start that failed halfway used to leave its workers running.
+/// A start that fails halfway must end its workers.
 async fn starts_that_run_out_of_descriptors_leave_no_thread() {
     let threads = || std::fs::read_dir("/proc/self/task").unwrap().count();
     let before = threads();
@@ -122,7 +122,7 @@ async fn caches_take_free_databases_and_keep_them_through_a_restart() {
             assert_eq!(node.open::<u8, String>(name).await.unwrap().get(&1).await.unwrap().unwrap(), name);
         }
         node.shutdown().await.unwrap();
-        // A directive for another cache used to hide the saved ones.
+        // A directive for another cache must not hide the saved ones.
         for (ttl, saved) in [("1h", &["b", "a"][..]), ("2h", &["c", "b", "a"])] {
             let declared = format!("declared db=1 ttl={ttl}");
             let node = keeps(builder().dir(&*dir).set("cache", &declared)).start().await.unwrap();
@@ -191,7 +191,7 @@ async fn counters_lifetimes_and_quotas() {
             "{stored:?}"
         );
         assert!((50..200).contains(&small.entry_count().await.unwrap()));
-        // A value that can never fit used to evict the others.
+        // A value that can never fit must not evict the others.
         let (huge, options) = ("x".repeat(1 << 20), Options::new());
         assert!(small.set(&0, &huge).await.unwrap_err().to_string().contains("may hold only 1048576"));
         assert!(small.update(&0, &options, |_| huge.clone()).await.is_err());
@@ -270,7 +270,7 @@ async fn three_nodes_open_the_same_caches_at_once_and_keep_many_keys_when_one_di
     in_time(reading).await.unwrap();
 }
 
-/// The program's `shutdown` used to replace the snapshot that an operator had wanted to keep.
+/// The program's `shutdown` must not replace a snapshot that an operator wants to keep.
 #[tokio::test]
 async fn shutdown_keeps_to_what_a_client_has_ordered() {
     let dir = TempDir::new().unwrap();
@@ -283,7 +283,7 @@ async fn shutdown_keeps_to_what_a_client_has_ordered() {
     assert_eq!(plain_reply(&start().await.unwrap(), "GET k"), "saved");
 }
 
-/// The removal of its directive used to drop the cache from the cluster, and `open` then made an empty one.
+/// The removal of its directive must not drop the cache from the cluster, or `open` would make an empty one.
 #[tokio::test]
 async fn members_may_open_a_cache_instead_of_declaring_it_and_the_other_way_round() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());

@@ -41,7 +41,7 @@ fn come_and_go(cluster: &Cluster, line: &str) {
     cluster.await_that("they are gone", || !cluster.status().contains("gateway"));
 }
 
-/// Each partition had a counter for every database that there might be, which took 32 MB.
+/// A counter in each partition for every possible database would take 32 MB.
 #[test]
 fn named_caches_and_compression_cost_a_gateway_no_memory() {
     let cluster = Cluster::start_with(3, &["--cache", "pages db=1 maxmemory=10mb", "--compression", "yes"]);

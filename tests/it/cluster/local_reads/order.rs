@@ -53,7 +53,7 @@ fn check(waits: impl Fn(&mut Scene) -> bool) {
     });
 }
 
-/// A worker at a replica got the job, and did not find its data.
+/// Otherwise a worker at a replica could get the job, and not find its data.
 #[test]
 fn a_job_is_queued_only_when_its_data_can_be_read_everywhere() {
     check(|scene| {
@@ -62,7 +62,7 @@ fn a_job_is_queued_only_when_its_data_can_be_read_everywhere() {
     });
 }
 
-/// The transaction saw the first write and not the second, and a reader at a replica the second and not the first.
+/// Otherwise the transaction could see only the first write, and a reader at a replica only the second.
 #[test]
 fn a_transaction_that_has_read_a_write_keeps_its_keys_until_that_has_arrived() {
     check(|scene| {
@@ -73,7 +73,7 @@ fn a_transaction_that_has_read_a_write_keeps_its_keys_until_that_has_arrived() {
     });
 }
 
-/// Another connection then read an older value than the watched one, and EXEC overwrote the write.
+/// Otherwise another connection could read an older value than the watched one, and EXEC would overwrite the write.
 #[test]
 fn watch_is_answered_only_when_its_version_can_be_read_everywhere() {
     check(|scene| {

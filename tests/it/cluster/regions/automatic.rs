@@ -80,7 +80,7 @@ mod long {
         assert_eq!(says(&mut client, "LLEN app:wait"), ":600");
     }
 
-    /// Each region that came or went made a scan begin again, so a long one might never end.
+    /// A region that comes or goes makes a scan begin again, so a long one might otherwise never end.
     #[test]
     fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
         let cluster = Cluster::start_with(2, AUTO);

@@ -25,7 +25,6 @@ fn check_flush(client: &mut Client, flush: impl FnOnce() + Send) {
     assert_eq!(losses, [1; KEYS]);
 }
 
-/// Each step of a region made all scans begin again, also those of other databases.
 #[test]
 fn a_scan_goes_on_while_keys_of_another_database_move() {
     let cluster = Cluster::start(2);
@@ -47,8 +46,8 @@ fn a_scan_goes_on_while_keys_of_another_database_move() {
 mod long {
     use super::*;
 
-    /// A step of a region came when only some nodes had run a flush. All were then asked again, and removed what clients had
-    /// written after they had seen the keys go.
+    /// A step of a region may come when only some nodes have run a flush. If all were asked again, they would remove
+    /// what clients have written after seeing the keys go.
     #[test]
     fn a_flush_removes_each_key_once_while_keys_move() {
         let cluster = Cluster::start_with(3, &[LONGEST_LEASE]);

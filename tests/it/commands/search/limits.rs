@@ -38,7 +38,7 @@ fn assert_out_of_memory(client: &mut Client, line: &str) {
     assert!(reply.starts_with("-OOM"), "{reply:.200}");
 }
 
-/// Indexing took what it needed. The node aborted, and again whenever it had loaded its log.
+/// Indexing must take only the memory that there is, or the node would abort, and again whenever it has loaded its log.
 #[test]
 fn a_document_that_the_process_cannot_index_is_an_error_also_after_a_restart() {
     let mut node = capped(300, &["--appendonly", "yes"]);
@@ -81,7 +81,7 @@ fn a_document_beyond_the_quota_is_indexed_once_there_is_room() {
     assert!(errors(&mut client).contains("failures :0"));
 }
 
-/// It counted as a misfit, and so stayed out of the index until its next write.
+/// Such a document is no misfit, which would stay out of the index until its next write.
 #[test]
 fn a_document_whose_path_lacked_memory_is_indexed_once_there_is_room() {
     let node = capped(300, &[]);
@@ -96,7 +96,7 @@ fn a_document_whose_path_lacked_memory_is_indexed_once_there_is_room() {
     eventually("it is indexed", || call(&mut client, "FT.SEARCH docs * LIMIT 0 0") == "[:1]");
 }
 
-/// The fields shared one budget, so a document with many was left out.
+/// With one budget for all fields, a document with many would be left out.
 #[test]
 fn each_field_has_its_own_budget_for_its_path() {
     let node = harness::node(&[]);
@@ -232,7 +232,7 @@ fn a_search_outlasts_a_half_closed_unix_socket_but_not_a_closed_one() {
     eventually("the search has ended", || info(&mut other, "total_error_replies") == 2);
 }
 
-/// The directives had no effect, and neither had TIMEOUT in a transaction or script.
+/// Checks the directives and the option TIMEOUT, also in a transaction and in a script.
 fn assert_timeouts_are_obeyed(node: &Server) {
     let client = &mut node.connect();
     fill(client, 5000);

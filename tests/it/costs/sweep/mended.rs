@@ -6,7 +6,7 @@ use crate::harness::text;
 
 const CALM: [&str; 3] = ["--workers", "1", LONGEST_LEASE];
 
-/// Replicas were sent the whole string when PFCOUNT cached its count, or ITEM.UNLOCK set a lifetime or tags.
+/// Replicas are not sent the whole string when PFCOUNT caches its count, or ITEM.UNLOCK sets a lifetime or tags.
 #[test]
 fn a_replica_has_the_small_changes_of_long_strings() {
     let cluster = Cluster::start_with(2, &CALM);
@@ -33,7 +33,7 @@ fn a_replica_has_the_small_changes_of_long_strings() {
     }
 }
 
-/// XREAD and XREADGROUP took a round trip each, even without BLOCK.
+/// Without BLOCK, XREAD and XREADGROUP take no round trip of their own.
 #[test]
 fn reads_of_streams_keep_their_places_in_a_pipeline() {
     let (cluster, alone) = (Cluster::start_with(3, &CALM), crate::harness::node(&[]));

@@ -53,7 +53,7 @@ fn data_that_does_not_fit_stops_the_import() {
     assert_eq!(ask_node(&node, "DBSIZE"), ":400");
 }
 
-/// The import failed while it fetched the last changes, and the cut-over answered OK all the same.
+/// If the import fails while it fetches the last changes, the cut-over must not answer OK.
 #[test]
 fn a_cut_over_that_misses_data_is_an_error() {
     let Some(source) = source("redis-server", &[]) else { return };

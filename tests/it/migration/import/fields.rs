@@ -35,7 +35,7 @@ fn tell(source: &Server, prefix: &str, stories: &[&[&str]]) {
     }
 }
 
-/// Such fields came back to life, their hashes lost their expiries, and RENAME stopped the import.
+/// Such fields must not come back to life, their hashes must keep their expiries, and RENAME must not stop the import.
 #[test]
 fn commands_that_meet_expired_fields_have_the_result_of_the_source() {
     for (program, right) in

@@ -132,7 +132,7 @@ fn redis_drops_its_indexes_with_any_database() {
     }
 }
 
-/// Such an index was left out, although all its documents could be found.
+/// All documents of such an index can be found, so there is no reason to leave it out.
 #[test]
 fn an_index_is_kept_without_the_options_that_leave_its_documents_as_they_are() {
     let lines = [

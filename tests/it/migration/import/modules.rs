@@ -80,7 +80,7 @@ fn the_filters_of_valkey_are_refused_or_left_out_with_their_later_items() {
     assert_eq!([ask_node(&node, "DBSIZE"), info(&node, "shoal_skipped_types")], [":1", "bloomfltr=1"]);
 }
 
-/// The filters that the stream made had the importer's `bf-*` values, and so other bits than at the source.
+/// With the importer's `bf-*` values, the filters that the stream makes would have other bits than at the source.
 #[test]
 fn new_filters_get_the_directives_of_the_source_or_are_copied() {
     let lines = [

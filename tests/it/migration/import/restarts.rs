@@ -57,7 +57,7 @@ fn power_cycle(hosts: &mut [Host]) {
     }
 }
 
-/// A lone node forgot its import, and a cluster cut over with a part of the keys.
+/// A lone node must remember its import, and a cluster must not cut over with a part of the keys.
 #[test]
 fn a_part_of_the_keys_is_not_taken_for_all_after_a_restart() {
     for (size, args) in [(1, &LOG[..]), (1, &[]), (3, &LOG)] {
@@ -114,7 +114,7 @@ fn an_import_neither_begins_nor_ends_unless_the_disk_says_so() {
     cut_over(node);
 }
 
-/// The full sync from such a source erased the last copy of its data.
+/// The full sync from such a source would erase the last copy of its data.
 #[test]
 fn a_source_that_restarts_empty_is_followed_only_when_told() {
     for hidden in ["lolwut", "psync", "info"] {

@@ -80,7 +80,7 @@ fn clients_see_no_redirection_and_no_failover() {
     await_gap(&mut subscriber, &node, &nodes[1]);
 }
 
-/// Subscriptions followed the owner of slot 0, and lost the messages of each move.
+/// Subscriptions that followed the owner of slot 0 would lose messages at each move.
 #[test]
 fn a_resharding_loses_no_message() {
     let Some(nodes) = redis_cluster("redis-server", &[]) else { return };
@@ -109,7 +109,7 @@ fn a_resharding_loses_no_message() {
     assert_eq!(Vec::from_iter(listener()), before);
 }
 
-/// No request went to the former primary, so nothing showed that it answered again.
+/// No request goes to the former primary, so the proxy must find out by itself that it answers again.
 #[test]
 fn a_node_that_is_back_as_a_replica_stops_failing() {
     let Some(mut nodes) = redis_cluster("redis-server", &[]) else { return };
@@ -127,7 +127,7 @@ fn a_node_that_is_back_as_a_replica_stops_failing() {
     eventually("all are well", || says(&mut client, "INFO upstream").matches("state=ok").count() == 3);
 }
 
-/// The proxy took over the map of the removed node, which had no slots and no other nodes, and never asked another.
+/// The map of a removed node has no slots and no other nodes. A proxy that took it over would never ask another.
 #[test]
 fn a_seed_that_has_left_the_cluster_is_not_believed() {
     let Some(nodes) = redis_cluster("redis-server", &[]) else { return };

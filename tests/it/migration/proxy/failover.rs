@@ -205,7 +205,7 @@ fn replicas_answer_only_reads_that_may_be_stale() {
     assert_eq!(says(&mut client, "GET k"), "\"v\"");
 }
 
-/// An outdated Sentinel named a replica, whose old values were served.
+/// An outdated Sentinel may name a replica, whose old values must not be served.
 #[test]
 fn a_demoted_server_is_not_used() {
     for denied in ["", "-role"] {
@@ -265,7 +265,7 @@ fn sentinels_have_a_login_of_their_own_and_their_replicas_are_read() {
     assert!(!format!("{} {}", saved.escape_ascii(), says(&mut client, "CACHE LIST")).contains("hush"));
 }
 
-/// A primary that was too busy to tell its role was taken for demoted, and all connections to it were replaced.
+/// A primary that is too busy to tell its role must not be taken for demoted.
 #[test]
 fn a_primary_that_stalls_keeps_its_idle_connections() {
     let Some(all) = servers("redis-server", 1, &[]) else { return };

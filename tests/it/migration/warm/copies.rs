@@ -86,7 +86,7 @@ fn three_nodes_copy_large_values_in_steps() {
     large_values_are_changed_in_steps(&Cluster::start_with(3, &PATIENT).nodes);
 }
 
-/// A client that went back right after such a reply could miss its own write.
+/// Otherwise a client that goes back to them right after the reply could miss its own write.
 #[test]
 fn the_reply_to_a_distributed_transaction_waits_for_the_servers() {
     let (old, cluster) = (redis(), Cluster::start_with(3, &PATIENT));

@@ -68,7 +68,7 @@ fn await_status(hosts: &[Host]) {
     eventually_within(Duration::from_secs(60), "the nodes serve", || hosts.iter().all(is_settled));
 }
 
-/// The next write sent the snapshot's value with its own change, and the elements in between were lost on both sides.
+/// The next write must not send the snapshot's value with its own change, or both sides would lose the elements in between.
 fn later_writes_and_deletes_outlast_a_crash(nodes: usize) {
     let old = redis();
     let Some(mut hosts) = started(nodes, old.resp_addr()) else { return };
@@ -201,7 +201,7 @@ fn kill_both(host: &mut Host, old: &mut Host) {
     old.kill();
 }
 
-/// After a power cut, the values of the server's older file replaced those of the snapshot.
+/// After a power cut, the server may have loaded a file that is older than the snapshot.
 #[test]
 fn a_server_that_has_restarted_replaces_no_value() {
     let Some(mut old) = Host::new(&[]) else { return };
@@ -221,7 +221,8 @@ fn a_server_that_has_restarted_replaces_no_value() {
     eventually("it is logged", || host.log().contains("may have the later value"));
 }
 
-/// Streams with the same entries counted as equal, so the next edit undid what consumers had done since the snapshot.
+/// Streams with the same entries may differ in their groups. If they counted as equal, the next edit would undo what
+/// consumers have done since the snapshot.
 #[test]
 fn a_server_that_has_restarted_keeps_the_progress_of_consumers() {
     let Some(mut old) = Host::new(&[]) else { return };
@@ -242,7 +243,7 @@ fn a_server_that_has_restarted_keeps_the_progress_of_consumers() {
     check(&mut theirs, &[("XLEN same", ":2"), ("XPENDING done g - + 9", "[]")]);
 }
 
-/// One withheld key kept all later snapshots of its partition from being checked.
+/// Later snapshots of its partition must still be checked.
 #[test]
 fn a_key_that_was_withheld_prevents_no_later_checks() {
     let old = redis();
@@ -281,7 +282,7 @@ fn with_suspects(kind: &str, old: SocketAddr, items: &str) -> Option<Host> {
     Some(host)
 }
 
-/// The next process, or the next primary, suspected all keys again.
+/// This holds for the next process and for the next primary.
 #[test]
 fn keys_that_were_written_since_are_not_suspected_again() {
     let old = redis();
@@ -300,7 +301,7 @@ fn keys_that_were_written_since_are_not_suspected_again() {
     });
 }
 
-/// Upstream did not hear of the expiry, and the key was fetched again.
+/// Upstream must hear of the expiry, or the key would be fetched again.
 #[test]
 fn a_suspect_that_a_client_lets_expire_stays_away() {
     let old = redis();

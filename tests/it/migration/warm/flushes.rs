@@ -6,7 +6,7 @@ use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::eventually;
 
-/// Shoal once scanned such a server, and deleted its keys one by one.
+/// Shoal must not get around the refusal by scanning the server and deleting its keys one by one.
 #[test]
 fn a_server_that_refuses_a_flush_keeps_its_keys() {
     let old = redis();
@@ -24,7 +24,8 @@ fn a_server_that_refuses_a_flush_keeps_its_keys() {
     check(&mut old.connect(), &[("DBSIZE", ":0")]);
 }
 
-/// It removed what the other nodes had copied since their own flushes, and all said that they were in sync.
+/// A late flush removes what the other nodes have copied since their own. They must copy that again before they say
+/// that they are in sync.
 #[test]
 fn the_late_flush_of_one_node_costs_no_copies() {
     let (old, cluster) = (redis(), Cluster::start_with(3, &PATIENT));

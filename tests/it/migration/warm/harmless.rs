@@ -12,7 +12,7 @@ use crate::harness::{self, eventually};
 use shoal_testkit::Server;
 use shoal_testkit::memcache_binary::{self, Packet};
 
-/// LPOP and EXPIRE once took such a key for missing, and removed it upstream.
+/// LPOP and EXPIRE must not take such a key for missing, and remove it upstream.
 fn what_cannot_be_fetched_stays(nodes: &[Server], old: &Server) {
     run(old, &["RPUSH jobs a b", "SET n 5", "ACL SETUSER default -dump -lrange -get"]);
     for node in nodes {
@@ -124,7 +124,7 @@ fn a_deleted_key_does_not_return_with_an_earlier_ring() {
     check(&mut node.connect(), &[(&format!("EXISTS {}", keys.join(" ")), ":0"), ("EXISTS kept", ":1")]);
 }
 
-/// While one server was dead, each retry deleted the key at all the others again.
+/// While one server is dead, a retry must not delete the key at all the others again.
 #[test]
 fn a_confirmed_removal_is_not_repeated_even_after_a_restart() {
     let (bad, good) = (memcached(), memcached());

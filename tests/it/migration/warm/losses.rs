@@ -36,7 +36,7 @@ fn an_evicted_key_does_not_get_the_value_of_an_earlier_server() {
 mod long {
     use super::*;
 
-    /// The replica had the pending writes but not the keys, and sent a DEL for each.
+    /// The replica has the pending writes but not the keys, and must not send a DEL for each.
     #[test]
     fn a_failover_without_replicas_removes_only_deleted_and_expired_keys() {
         let (old, mut cluster) = (redis(), Cluster::start_with(3, &PATIENT));

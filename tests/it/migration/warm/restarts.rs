@@ -29,7 +29,8 @@ fn assert_no_start(host: &mut Host, directives: &str, why: &str) {
     assert!(log.contains(why), "{directives}: {log}");
 }
 
-/// A snapshot, such as that of FLUSHALL itself, had the flush as a pending write, and the next process emptied the server again.
+/// A snapshot, such as that of FLUSHALL itself, must not have the flush as a pending write, or the next process would
+/// empty the server again.
 #[test]
 fn a_flush_is_not_repeated() {
     for (persistence, flush) in

@@ -248,7 +248,7 @@ fn requests_and_connections_are_bounded() {
     assert!(slow.iter().filter(|stream| goes_on(stream)).count() <= 128);
 }
 
-/// The slow log showed values that the key browser kept from the same user.
+/// The slow log must not show values that the key browser keeps from the same user.
 #[test]
 fn the_slow_log_shows_values_only_to_those_who_may_read_them() {
     let (node, http) = node(&["--slowlog-log-slower-than", "0"]);

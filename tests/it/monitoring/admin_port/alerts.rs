@@ -94,7 +94,7 @@ fn the_manual_has_every_alert_with_its_severity() {
     assert_eq!(documented, Vec::from_iter(severities()));
 }
 
-/// An unused quota made a node refuse writes at half of `maxmemory`, without a warning.
+/// An unused quota can make a node refuse writes at half of `maxmemory`, which needs a warning too.
 #[test]
 fn a_node_is_nearly_full_when_what_the_quotas_leave_is() {
     let (node, http) = node(&["--maxmemory", "100mb", "--cache", "pages", "db=1", "maxmemory=60mb"]);

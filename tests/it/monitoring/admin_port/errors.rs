@@ -38,7 +38,7 @@ fn write_in_vain(node: &Server, key: &str) {
     assert_eq!([SETQ, GET].map(|opcode| binary(node, opcode, key).expect("a reply").len()), [1, 1]);
 }
 
-/// A full node refused memcached's clients, and no metric moved.
+/// The metrics must also show that a full node refuses memcached's clients.
 #[test]
 fn refusals_count_alike_for_keys_of_this_node_and_of_another() {
     let (cluster, all) = cluster(&[LONGEST_LEASE]);

@@ -86,7 +86,7 @@ fn a_proxy_counts_the_wait_for_its_server_unless_that_was_asked_for() {
 mod long {
     use super::*;
 
-    /// A SET that waited two seconds for a failover showed as a millisecond.
+    /// A SET that waits two seconds for a failover must count with that time.
     #[test]
     fn a_failover_shows_at_the_clients_node_and_blocking_does_not() {
         let (cluster, [http, ..]) = cluster(&[LONG_LEASE]);

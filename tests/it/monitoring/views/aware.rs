@@ -41,7 +41,7 @@ fn scan(pool: &mut [&mut Client]) -> Vec<String> {
     panic!("the scan does not end");
 }
 
-/// Clients added up the replies of three primaries, each of which answered for all keys.
+/// Such clients add up the replies of all primaries, so each must answer only for its share.
 #[test]
 fn a_library_that_has_asked_for_the_slots_counts_each_key_once() {
     let cluster = Cluster::start_with(3, &PATIENT);
@@ -95,7 +95,7 @@ fn the_log_tells_once_of_an_address_whose_listings_a_guess_has_shortened() {
     assert_eq!(warnings(), 1);
 }
 
-/// A plain client that began by counting got one node's share, for ten seconds after a cluster-aware one had started.
+/// A plain client that begins by counting must not get one node's share because a cluster-aware one has just started.
 #[test]
 fn a_plain_client_that_follows_a_cluster_aware_one_sees_all_keys() {
     let cluster = Cluster::start_with(3, &PATIENT);

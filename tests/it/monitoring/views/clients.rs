@@ -1,5 +1,5 @@
-//! CLIENT LIST, KILL and UNBLOCK concerned only the node that was asked. Behind one address, a job queue found a third of
-//! its workers, and an administrator could not close a connection.
+//! CLIENT LIST, KILL and UNBLOCK cover all nodes. So behind one address, a job queue finds all its workers, and an
+//! administrator can close any connection.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -163,7 +163,7 @@ fn checks_rights_first(cluster: &Cluster) {
     assert_eq!(reply_to(&mut cluster.nodes[2].connect(), "CLIENT KILL USER viewer").int(), Some(2));
 }
 
-/// Nodes that were alone had counted their clients from 1, and kept these when they met.
+/// The ids that two nodes give out while they are alone must differ, as their clients keep them when the nodes meet.
 #[test]
 fn ids_from_before_a_meeting_name_one_client_and_redirections_keep_nodes_apart() {
     let renamed = [&PATIENT[..], &["--rename-command", "client", "other"]].concat();

@@ -88,7 +88,7 @@ fn a_lone_node_answers_and_refuses_what_is_no_view() {
     assert_eq!(figures(&node, &address(&node))[2], "1");
 }
 
-/// CLUSTER STATUS got BUSY, like any other request.
+/// Other requests get BUSY then.
 #[test]
 fn the_status_comes_while_a_script_is_slow() {
     let node = harness::node(&["--busy-reply-threshold", "10"]);

@@ -84,7 +84,7 @@ fn directives_choose_the_map(node: &Server) {
     }
 }
 
-/// `redis-cli --hotkeys` sends READONLY, and missed the keys of which its node had a replica.
+/// `redis-cli --hotkeys` sends READONLY, and must not miss the keys of which its node has a replica.
 #[test]
 fn the_primary_counts_and_reports_uses_after_readonly() {
     let cluster = Cluster::start_with(3, &PATIENT);

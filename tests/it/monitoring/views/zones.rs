@@ -40,7 +40,7 @@ mod long {
         assert_eq!(node_text(&cluster.nodes[2], "CONFIG SET lfu-log-factor 9"), "OK");
         cluster.nodes.drain(..2).for_each(drop);
         let mut client = cluster.nodes[0].connect();
-        // The successors waited for the hint holders of the zone, as if these had been a majority.
+        // The successors must not wait for the hint holders of the lost zone, which are no majority.
         for at in 0..100 {
             assert_eq!(
                 text(&reply_to(&mut client, &format!("GET k{at}"))),

@@ -168,7 +168,7 @@ fn pods_restart_for_their_files_and_not_for_their_number() {
     assert_eq!(template(values), before);
 }
 
-/// A LoadBalancer published the State Server's port, which has no password, along with the others.
+/// That port has no password, so a LoadBalancer must not publish it along with the others.
 #[test]
 fn the_state_server_is_reached_only_if_asked() {
     let Some(helm) = Helm::new() else { return };

@@ -23,7 +23,7 @@ fn run(host: &mut Host, args: &[&str], lines: &[&str]) -> Vec<String> {
     replies
 }
 
-/// A node went on without its log and saved snapshots. At the next start, the old log beat them.
+/// A node may go on without its log and save snapshots. The old log must not beat them at the next start.
 #[test]
 fn the_newer_of_log_and_snapshot_is_loaded() {
     let Some(mut host) = Host::new(&[]) else { return };
@@ -63,7 +63,7 @@ fn the_newer_of_log_and_snapshot_is_loaded() {
     assert_eq!(run(&mut host, LOGS, &["GET k"]), [r#""based""#], "{}", host.log());
 }
 
-/// The log lost to a power cut what SAVE had saved, or lacked it as its disk was full, and still beat the snapshot.
+/// The log may lose to a power cut what SAVE has saved, or lack it as its disk is full. It must not beat the snapshot then.
 #[test]
 fn what_was_saved_beside_a_log_stays_saved() {
     let Some(mut host) = Host::new(&["--appendonly", "yes", "--appendfsync", "no"]) else { return };
@@ -78,7 +78,7 @@ fn what_was_saved_beside_a_log_stays_saved() {
     assert_eq!(says(&mut host.start(), "GET k"), r#""2""#, "{}", host.log());
 }
 
-/// A backup was put beside a log, and the node started from the log without a word.
+/// An operator who puts a backup there does not expect the node to start from the log.
 #[test]
 fn a_backup_beside_a_log_is_refused_with_the_remedy() {
     let Some(mut host) = Host::new(&[]) else { return };
@@ -95,7 +95,7 @@ fn a_backup_beside_a_log_is_refused_with_the_remedy() {
     }
 }
 
-/// Redis had run without its log for a while, and Shoal loaded that log instead of the later snapshot.
+/// Redis may have run without its log for a while.
 #[test]
 fn a_log_of_redis_does_not_beat_a_later_snapshot() {
     let Some(mut host) = Host::new(&[]) else { return };
@@ -112,7 +112,8 @@ fn a_log_of_redis_does_not_beat_a_later_snapshot() {
     assert!(host.log().contains("dump.rdb is not loaded"), "{}", host.log());
 }
 
-/// A node that was started without `appendonly` replaced its log with an empty one when that was turned on.
+/// A node that starts without `appendonly` begins an empty log when that is turned on. The old one may have data that
+/// exist nowhere else.
 #[test]
 fn a_log_that_was_not_loaded_is_kept_when_it_is_replaced() {
     let Some(mut host) = Host::new(&[]) else { return };
@@ -126,7 +127,7 @@ fn a_log_that_was_not_loaded_is_kept_when_it_is_replaced() {
     assert_eq!(run(&mut host, &[LOGS, &["--appenddirname", "kept"]].concat(), &["EXISTS k"]), [":1"]);
 }
 
-/// The log stayed behind at CONFIG SET dir, so that a start with the new directory had no data.
+/// If the log stayed behind at CONFIG SET dir, a start with the new directory would have no data.
 #[test]
 fn the_log_follows_a_change_of_dir() {
     let (Some(mut host), Some(mut other)) = (Host::new(LOGS), Host::new(LOGS)) else { return };
@@ -141,7 +142,7 @@ fn the_log_follows_a_change_of_dir() {
     assert_eq!(says(&mut other.start(), "EXISTS before after"), ":2");
 }
 
-/// Two nodes with `save` in one directory replaced each other's snapshot.
+/// Two nodes with `save` in one directory would replace each other's snapshot.
 #[test]
 fn two_nodes_do_not_save_one_snapshot() {
     let (Some(mut first), Some(mut second)) = (Host::new(SAVES), Host::new(SAVES)) else { return };
@@ -163,7 +164,7 @@ fn two_nodes_do_not_save_one_snapshot() {
     assert_eq!(says(&mut client, "CONFIG SET dbfilename dump.rdb"), "+OK");
 }
 
-/// The errors of the copy were ignored, and whatever was called `before-joining` passed for a copy of the present data.
+/// An error of the copy must stop the node, and not everything that is called `before-joining` is a copy of the present data.
 #[test]
 fn a_node_joins_only_with_a_whole_copy_of_its_present_files() {
     let (Some(mut host), Some(mut seed)) = (Host::new(&[]), Host::new(&[])) else { return };
@@ -195,7 +196,7 @@ fn a_node_joins_only_with_a_whole_copy_of_its_present_files() {
     assert_eq!(run(&mut seed, &[LOGS, &["--appenddirname", "kept"]].concat(), &["EXISTS own"]), [":1"]);
 }
 
-/// A node without keys joined by CLUSTER MEET, and its next snapshot replaced one that had some.
+/// A node without keys may join by CLUSTER MEET. Its next snapshot must not replace one that has some.
 #[test]
 fn a_node_that_is_met_keeps_its_snapshot_aside() {
     let (Some(mut host), Some(mut seed)) = (Host::new(&[]), Host::new(&[])) else { return };

@@ -52,7 +52,7 @@ fn a_cluster_that_starts_as_a_whole_says_loading() {
     assert_eq!(three.existing(0), KEYS);
 }
 
-/// It passed the checks of a load balancer, although it refused all keys.
+/// It refuses all keys, so a load balancer must send it no clients.
 #[test]
 fn a_member_that_cannot_forward_fails_health_checks_before_a_login() {
     let Some(mut three) = Three::start(&["--appendonly", "yes", "--appendfsync", "always"]) else { return };
@@ -99,7 +99,7 @@ fn a_node_without_a_cluster_asks_for_the_login_first() {
 mod long {
     use super::*;
 
-    /// It answered LOADING while the others served every key.
+    /// The others serve every key, so there is no reason to answer LOADING.
     #[test]
     fn requests_of_all_kinds_are_forwarded() {
         let Some(mut three) = Three::start(&["--appendonly", "yes"]) else { return };
@@ -191,7 +191,7 @@ mod long {
         eventually_within(Duration::from_secs(60), "all keys are back", || three.existing(2) == KEYS);
     }
 
-    /// Only the members on its disk were told which transactions it runs.
+    /// The loading node must also tell members that are not on its disk which transactions it runs.
     #[test]
     fn a_member_that_has_joined_meanwhile_keeps_its_reservations() {
         let Some(mut three) = Three::start(&[]) else { return };

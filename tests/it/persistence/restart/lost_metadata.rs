@@ -20,7 +20,7 @@ fn founder(args: &[&str], requests: &[&str]) -> Option<(Host, Host)> {
     Some((host, other))
 }
 
-/// It deleted a file that began with zeros, loaded its log, and served outdated keys beside its cluster.
+/// It must not take a file that begins with zeros for missing, load its log, and serve outdated keys beside its cluster.
 #[test]
 fn a_member_with_data_starts_alone_only_on_purpose() {
     for (args, requests) in

@@ -65,7 +65,7 @@ impl Three {
     }
 }
 
-/// Nodes without a file served their partitions empty, although the first node's file had them.
+/// Nodes without a file must not serve their partitions empty while the first node's file has them.
 #[test]
 fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
     let Some(mut three) = Three::founded_with_a_file() else { return };
@@ -90,7 +90,7 @@ fn received_copies_count_as_changes() {
     assert!(changes(1).expect("a number") + changes(2).expect("a number") >= KEYS);
 }
 
-/// Its keys came back in the partitions that happened to have no other file.
+/// Otherwise its keys would come back in just those partitions that happen to have no other file.
 #[test]
 fn a_backup_at_one_member_is_refused_with_the_remedy() {
     let Some(mut three) = Three::start(&[]) else { return };
@@ -124,7 +124,7 @@ fn other_logs_stand_in_if_the_only_node_in_sync_has_lost_its_disk() {
     assert_eq!(three.existing(0), KEYS, "{status}{}", three.logs());
 }
 
-/// The partitions of a node that stayed away began again, and then waited for it once more.
+/// Once the partitions of a node that stays away have begun again, they must not wait for it once more.
 #[test]
 fn a_missing_disk_is_waited_for_once() {
     let Some(mut three) = Three::start(&[ALWAYS, &["--cluster-disk-timeout", "1"]].concat()) else { return };
@@ -152,7 +152,7 @@ mod long {
         three.assert_keys(KEYS - 300);
     }
 
-    /// The logs had the keys that hand-overs had brought, and none of their deletions.
+    /// The logs have the keys that hand-overs bring, so they need their deletions too.
     #[test]
     fn deleted_keys_of_a_cache_without_replicas_stay_deleted() {
         for is_replicated_again in [false, true] {
@@ -168,7 +168,7 @@ mod long {
         }
     }
 
-    /// Its former identity was waited for for ten minutes. The first node has no `join`, so it comes back alone.
+    /// Its former identity will never return. The first node has no `join`, so it comes back alone.
     #[test]
     fn a_node_that_is_back_without_its_disk_is_not_waited_for() {
         for wiped in [2, 0] {

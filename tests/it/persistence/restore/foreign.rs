@@ -72,7 +72,7 @@ fn refusal(dir: &Path, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.expect("it starts").stderr).into()
 }
 
-/// XIDMPRECORD stopped the start, and an XADD with LIMIT was passed over.
+/// XIDMPRECORD must not stop the start, and an XADD with LIMIT must not be passed over.
 #[test]
 fn logs_with_the_newest_commands_load() {
     for program in ["redis-server-8", "valkey-server"] {

@@ -51,7 +51,7 @@ fn a_node_that_cannot_save_refuses_the_writes_of_transactions_that_others_coordi
     assert_eq!(says(&mut client, &format!("MGET {one} {other}")), r#"["1" "2"]"#);
 }
 
-/// A backup was put into the directory of a node that was told to join an empty cluster, whose next snapshot replaced it.
+/// An operator may put a backup into the directory of a node that joins an empty cluster. The next snapshot must not replace it.
 #[test]
 fn a_node_that_joins_keeps_its_snapshot_aside() {
     let dir = directory();
@@ -137,7 +137,8 @@ mod long {
         });
     }
 
-    /// While a slow client read one node's large value, the other nodes were asked nothing, and gave up after 90 seconds.
+    /// The other nodes are asked nothing while a slow client reads one node's large value, and must not give up even
+    /// after 90 seconds.
     #[test]
     fn the_other_nodes_wait_while_a_large_value_is_read_slowly() {
         let cluster = Cluster::start_with(3, &[LONGEST_LEASE, "--rdbcompression", "no"]);

@@ -19,7 +19,7 @@ fn reply_to(mut client: Client) -> String {
     client.recv_within(SETTLES).expect("it stays connected").expect("it is woken").to_string()
 }
 
-/// The script ran on a copy of the stream, for which nobody waited.
+/// The script may run on a copy of the stream, for which nobody waits.
 #[test]
 fn a_script_that_destroys_a_group_wakes_its_reader() {
     const SCRIPT: &str =
@@ -38,7 +38,7 @@ fn a_script_that_destroys_a_group_wakes_its_reader() {
 mod long {
     use super::*;
 
-    /// The list looked empty when the client's turn came, and nothing woke it when the element was back.
+    /// The list looks empty when the client's turn comes, so the undo must wake it when the element is back.
     #[test]
     fn a_client_gets_the_element_that_an_undone_script_had_taken() {
         let cluster = three(&NEVER_BUSY);

@@ -141,7 +141,7 @@ fn transactions_on_other_keys_of_the_same_partitions_never_conflict() {
     assert_eq!(total(&cluster, "shoal_transactions_locked"), (2 * CLIENTS * ROUNDS) as u64);
 }
 
-/// It was refused for want of a lock, again and again.
+/// It must not be refused for want of a lock, and tried again and again.
 #[test]
 fn a_command_that_names_no_key_gets_its_error_in_an_unsharded_database() {
     let cluster = three(&[]);

@@ -66,7 +66,7 @@ fn await_ordered(cluster: &Cluster, nodes: &[Server]) {
     cluster.await_that("transactions are put in order", || ordered(nodes) > enough);
 }
 
-/// Some reader always held the key.
+/// Some reader always holds the key.
 #[test]
 fn overlapping_readers_do_not_starve_a_write() {
     let cluster = three(&[]);
@@ -107,7 +107,7 @@ fn key_held_by(cluster: &Cluster, holders: [usize; 2]) -> String {
     (0..10_000).map(|i| format!("key{i}")).find(is_held).expect("they share a partition")
 }
 
-/// Each ordered transaction waited for the horizons of all nodes, and so for the failover.
+/// An ordered transaction that waited for the horizons of all nodes would wait for the failover.
 #[test]
 fn a_silent_node_does_not_stop_the_hot_keys_of_others() {
     repeat_if_stalled(|| {
@@ -130,7 +130,7 @@ fn a_silent_node_does_not_stop_the_hot_keys_of_others() {
     });
 }
 
-/// At its decider it was never found slow, so others waited for its key without a limit.
+/// Its decider must find it slow, or others would wait for its key without a limit.
 #[test]
 fn a_delegated_script_without_end_can_be_killed() {
     const SCRIPT: &str =
@@ -159,7 +159,7 @@ fn a_delegated_script_without_end_can_be_killed() {
 mod long {
     use super::*;
 
-    /// Ordered readers took turns with each other, which counted as contention.
+    /// Ordered readers take turns with each other, but that is no contention.
     #[test]
     fn readers_alone_do_not_keep_a_key_hot() {
         let cluster = three(&[]);

@@ -5,7 +5,7 @@ use super::{order, three};
 use crate::harness::asking::says;
 use crate::scripting::scripts::pipeline;
 
-/// For the sake of its script, each transaction ran on a copy of the key, and was the first reader of that.
+/// For the sake of its script, each transaction runs on a copy of the key. Only one may count as the first reader.
 #[test]
 fn only_one_transaction_with_a_script_gets_the_miss() {
     let cluster = three(&["--cache", "pages db=0 stale=1h"]);

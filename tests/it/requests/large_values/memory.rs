@@ -40,7 +40,7 @@ fn assert_refused(reply: &Value) {
     assert!(reply.is_error() && text(reply).starts_with("OOM "), "{:.200}", reply.to_string());
 }
 
-/// The whole record was collected in memory, and loaded beside its value.
+/// A snapshot must neither collect the value's whole record in memory, nor load that beside the value.
 fn survives_all_snapshots(kind: &str, count: usize, write: &str) {
     let dir = tempfile::tempdir().unwrap();
     let roomy = node(&["--dir", dir.path().to_str().unwrap(), "--enable-debug-command", "yes"]);
@@ -108,7 +108,7 @@ fn payload(head: &[u8], rest: &[u8]) -> Vec<u8> {
     payload
 }
 
-/// A payload of 5 MB was expanded to 400 MB.
+/// A payload of 5 MB may expand to 400 MB.
 #[test]
 fn a_payload_that_expands_beyond_the_memory_is_refused() {
     for log in ["no", "yes"] {
@@ -139,7 +139,7 @@ mod long {
         survives_all_snapshots("json", 2000, "JSON.ARRPOP big");
     }
 
-    /// The transfer was ended after 5 s for the sake of a client that had long left.
+    /// A transfer that holds up a write for 5 s is ended, but not for the sake of a client that has left.
     #[test]
     fn a_write_whose_client_has_gone_ends_no_snapshot() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! RENAME, MOVE, COPY and RESTORE of a large value held up their worker while they encoded, copied or decoded it.
+//! RENAME, MOVE, COPY and RESTORE of a large value let others run while they encode, copy or decode it.
 
 use super::{PATIENCE, call, call_line, digest, fill, noise, reply};
 use crate::harness::cluster::{Cluster, key_at};

@@ -87,7 +87,7 @@ fn on_one_node(limit: &[&str], workers: usize, by: By, used: fn(&mut Client) -> 
     assert_within_limit(&[node(&[limit, &["--workers", &workers.to_string()]].concat())], workers, by, used);
 }
 
-/// One thread evicted while all wrote, and a cache took several times its limit.
+/// One thread cannot evict as fast as all workers write.
 #[test]
 fn maxmemory_holds() {
     on_one_node(&MAXMEMORY, 4, By::Set, of_node);

@@ -181,7 +181,6 @@ mod long {
         (!slow.items().iter().any(is_of_load)).then_some(count)
     }
 
-    /// Sixteen workers caused five times as many, or more.
     #[test]
     fn more_workers_cause_at_most_twice_the_messages() {
         for request in ["SET k# v\r\n", "MSET a# 1 b# 2\r\n"] {

@@ -47,8 +47,8 @@ mod long {
         cluster.nodes.push(node.start_again().expect("it starts"));
     }
 
-    /// The change was acknowledged after three seconds, although the paused node still had its lease. That node then checked what it
-    /// had been sent against its old users.
+    /// The change must not be acknowledged while the paused node still has its lease. That node would check what it has
+    /// been sent against its old users.
     #[test]
     fn a_paused_node_checks_all_ports_against_the_current_users() {
         let (cluster, mut admin) = start("4000", &["shop", "reader", "worker"]);
@@ -101,7 +101,7 @@ mod long {
         assert!(worker.recv().expect("a reply").to_string().starts_with("-NOPERM"));
     }
 
-    /// After a second it went by its files, which had no password, and told anybody the cluster's secret.
+    /// Its files have no password. If it went by them, it would tell anybody the cluster's secret.
     #[test]
     fn a_member_without_a_majority_goes_by_its_stored_users() {
         let (mut cluster, _admin) = start("2000", &["operator", "default"]);

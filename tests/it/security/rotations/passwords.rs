@@ -161,7 +161,7 @@ fn a_follower_changes_its_password_without_a_new_copy() {
     arrives(&mut direct, "after-a-new-login");
 }
 
-/// The nodes passed the old password on to each that restarted with the new one.
+/// The nodes must not pass the old password on to each that restarts with the new one.
 #[test]
 fn a_standby_takes_the_password_for_its_source_from_changed_files() {
     let (server, mut direct) = server();

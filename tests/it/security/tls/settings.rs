@@ -1,4 +1,4 @@
-//! The `tls-` directives that restrict clients or protect keys. They used to be accepted without effect.
+//! The `tls-` directives that restrict clients or protect keys take effect.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! One node starts with a file that a failed template or a full disk has left. That used to remove the caches, the users and the
-//! upstream of all nodes.
+//! One node starts with a file that a failed template or a full disk has left. That must not remove the caches, the
+//! users or the upstream of all nodes.
 
 use super::{ADMIN, Site};
 use crate::harness;
@@ -61,7 +61,7 @@ mod long {
         site.all_say("INFO cluster", "cluster_files_disagree:0");
     }
 
-    /// These cuts passed for edits, as the printed values were no prefixes of the old ones.
+    /// These cuts must not pass for edits, although the printed values are no prefixes of the old ones.
     #[test]
     fn a_value_that_may_be_cut_waits_and_files_without_a_final_newline_work() {
         let lines = [

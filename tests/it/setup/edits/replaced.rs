@@ -1,4 +1,5 @@
-//! Nodes are replaced instead of restarted. A user of a new node's file existed only there, and one of the old files stayed for ever.
+//! Nodes are replaced instead of restarted. A user of a new node's file reaches all nodes, and one of the old files
+//! goes with them.
 
 use super::{ADMIN, Site};
 use crate::scripting::scripts::pipeline;

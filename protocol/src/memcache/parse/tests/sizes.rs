@@ -133,8 +133,8 @@ fn only_lists_of_keys_may_be_long() {
     assert_eq!(transcript(endless.as_bytes().chunks(7), &SMALL), [too_long]);
 }
 
-/// A key of 3000 bytes closed the connection. memcached answers lines that arrive whole, up to the size of its
-/// input buffer.
+/// memcached answers lines that arrive whole, up to the size of its input buffer. So a key of 3000 bytes gets an error,
+/// and the connection stays open.
 #[test]
 fn long_lines_that_arrive_whole_are_answered() {
     let whole = |line: String, expected: &[&str]| assert_eq!(transcript([line.as_bytes()], &SMALL), expected);

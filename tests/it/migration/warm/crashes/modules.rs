@@ -85,7 +85,7 @@ fn edits_of_keys_that_cannot_be_checked_are_withheld() {
     edit_all(host.server());
     assert_same(&old, &expected);
     eventually("all are withheld", || figure(host.server(), "writes_pending") == EDITS.len() as f64);
-    // These counted as edits too, so a document stayed withheld however often it was stored anew.
+    // These are no edits: a document that is stored anew is no longer withheld.
     check(
         &mut client,
         &[("JSON.SET 0 $ 7", "+OK"), ("JSON.DEL 1", ":1"), ("JSON.MSET 2 . [0] 2 $[0] 8", "+OK")],
