@@ -24,6 +24,8 @@ use tokio::time::{sleep, timeout};
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a node that finds no cluster to join repeats the same message.
 const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause before a returning node asks the members that it reaches again.
+const LINKED_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The result of an attempt to join.
 enum Tried {
@@ -345,15 +347,35 @@ impl Membership {
 
     /// Tells the cluster that this node runs in a new process, retrying until it succeeds.
     pub(super) async fn announce_process(self: Rc<Self>, seeds: &[String]) {
-        let mut said_ns = self.now_ns();
+        tokio::select! {
+            biased;
+            () = self.announce_to_all(seeds) => {}
+            () = self.announce_to_linked() => {}
+        }
+        self.state.cluster.contact.joined();
+        let cluster = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
+        tracing::info!("back in cluster {cluster:016x} as node {}", self.me.borrow().name());
+    }
+
+    /// Asks the members with which a link is open. A round of [`Membership::announce_to_all`] takes a whole timeout for each
+    /// silent address, and a leader may be elected meanwhile.
+    async fn announce_to_linked(&self) {
         loop {
-            let told = self.tell_any_member(seeds).await;
-            let contact = &self.state.cluster.contact;
+            sleep(LINKED_RETRY_DELAY).await;
+            let (map, peers) = (self.map(), self.links.peers());
+            for other in map.members.values().filter(|other| peers.iter().any(|peer| peer.node == other.id)) {
+                if self.ask_to_join(&other.cluster_address(), Some(other.id)).await.is_ok() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Asks all members and `seeds` in rounds, and tells the operator why none admits this process.
+    async fn announce_to_all(&self, seeds: &[String]) {
+        let (contact, mut said_ns) = (&self.state.cluster.contact, self.now_ns());
+        while let Err(why) = self.tell_any_member(seeds).await {
             let cluster = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
-            let Err(why) = told else {
-                contact.joined();
-                return tracing::info!("back in cluster {cluster:016x} as node {}", self.me.borrow().name());
-            };
             let map = self.map();
             let others = map.members.keys().filter(|node| **node != self.id()).map(|node| map.name(*node));
             contact.joining(&others.collect::<Vec<_>>().join(" "), &why.to_string(), self.now_ns());
