@@ -31,7 +31,7 @@ release:
 
 # The lints, and the tests that need no other program and start no cluster.
 check: lint test-docs
-	cargo test --workspace --lib --test tidy --test old_paths --test loom
+	cargo test --workspace --lib --test tidy --test loom
 
 # For every change. Tests whose tools are missing are skipped and listed. A failure does not keep the other parts from running.
 test:
@@ -114,7 +114,7 @@ test-sessions:
 	cargo test --features tower-sessions $(UNOPTIMISED) --doc SessionStore
 
 # A rolling upgrade from the previous release, if this clone has its commit.
-PREVIOUS ?= 757a353b
+PREVIOUS ?= be09fade
 
 test-upgrade:
 	if git cat-file -e $(PREVIOUS)^{commit}; then \

@@ -79,11 +79,10 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.replica }} is far behind {{ $labels.instance }}."
-      # Quotas are set aside, used or not. The second ratio stands in at nodes of earlier releases.
+      # Quotas are set aside, used or not.
       - alert: ShoalMemoryNearlyFull
         expr: >-
-          (shoal_memory_outside_quotas_used_bytes / shoal_memory_outside_quotas_max_bytes
-          or redis_memory_used_bytes{job=~"shoal.*"} / (redis_memory_max_bytes > 0)) > 0.9
+          shoal_memory_outside_quotas_used_bytes / shoal_memory_outside_quotas_max_bytes > 0.9
           and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
         for: 5m
         labels: { severity: warning }

@@ -85,7 +85,6 @@ pub mod tools;
 #[doc(hidden)]
 pub mod transaction;
 mod transport;
-mod upgrade;
 mod upstream;
 #[doc(hidden)]
 pub mod worker;

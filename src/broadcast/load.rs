@@ -60,10 +60,8 @@ async fn measure_disk(state: Arc<State>) {
 
 /// Takes in what `node` has sent. What follows the known parts is ignored, so a later version may add more.
 pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
-    if let Ok(((load, storage, activity, room, error_codes), rest)) = postcard::take_from_bytes(payload) {
+    if let Ok((load, storage, activity, room, error_codes, progress)) = postcard::from_bytes(payload) {
         let activity = Activity { error_codes, ..activity };
-        // The reports of 0.3.0 end here.
-        let progress = postcard::from_bytes(rest).ok();
         let report = Report { load, storage, activity, room, progress };
         state.cluster.loads.learn(node, report, state.cluster.now_ns());
         state.cluster.loads.note_encoded(node, payload, state.cluster.now_ns());

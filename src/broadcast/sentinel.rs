@@ -148,8 +148,8 @@ fn announce(state: &State, before: &Metadata, map: &Metadata, gone: &[NodeId]) {
     }
 }
 
-/// Whether a client may be using `node`, although that is not its master. The node may have named itself, if it is of an
-/// older version or sees the client under another address. Jedis leaves a dead master only after a message.
+/// Whether a client may be using `node`, although that is not its master. The node may have named itself, if it
+/// sees the client under another address. Jedis leaves a dead master only after a message.
 fn may_use(state: &State, map: &Metadata, origin: Origin, node: NodeId) -> bool {
     List::of(map, node).master(origin).is_none_or(|master| master == node)
         || state.cluster.sentinel_clients.may_have_diverted(origin)

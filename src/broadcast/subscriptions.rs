@@ -8,10 +8,10 @@ use crate::cluster::link::{CallError, Frame, Reply, Sender};
 use crate::process::until_due;
 use crate::state::State;
 use crate::state::pubsub::neighbour::{Neighbour, Opener};
+use crate::state::pubsub::notice;
 use crate::state::pubsub::outbox::Outbox;
 use crate::state::pubsub::upkeep::Upkeep;
 use crate::transport::data::{NOT_UNDERSTOOD, connect, connect_listed, kind};
-use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::collections::VecDeque;
@@ -147,7 +147,7 @@ pub(super) async fn send_on(outbox: &Outbox, sender: &Sender, kind: u8) -> Resul
             }
             let batch = ready!(outbox.poll_batch(task));
             let items = Vec::from_iter(batch.items.iter().map(|(number, parcel)| (*number, &parcel.item)));
-            let payload = crate::memory::aside(|| upgrade::encode_items(&items));
+            let payload = crate::memory::aside(|| notice::encode_items(&items));
             let bytes = payload.len();
             sent.push_back((sender.force_request(kind, payload.into(), false)?, batch.last, bytes));
             sent_bytes += bytes;
@@ -164,7 +164,7 @@ pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener
     else {
         return sender.close();
     };
-    match upgrade::decode_items(&frame.payload) {
+    match notice::decode_items(&frame.payload) {
         Ok(items) => {
             node.receive(state, peer.incarnation, items);
             sender.reply(frame.id, &[]);

@@ -7,10 +7,9 @@ use super::subscriptions::{RETRY_DELAY, send_on};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::pubsub::notice::{Item, Relayed};
+use crate::state::pubsub::notice::{self, Item, Relayed};
 use crate::state::pubsub::outbox::Arrivals;
 use crate::transport::data::{NOT_UNDERSTOOD, connect, is_down, kind};
-use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use std::future::poll_fn;
@@ -51,7 +50,7 @@ async fn send_to(worker: &Worker, node: NodeId) {
 
 /// Passes on the items in a `frame` of another node's uplink.
 pub(crate) fn relay(state: &State, sender: &Sender, frame: &Frame) {
-    let Ok(items) = upgrade::decode_items(&frame.payload) else {
+    let Ok(items) = notice::decode_items(&frame.payload) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
     if !state.may_relay() {

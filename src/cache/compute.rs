@@ -151,13 +151,7 @@ impl Cache {
         {
             return Ok(Claim::Found(value));
         }
-        let hold = self.lock_duration();
-        let lock = match self.acquire(key, hold, Duration::MAX, tags).await {
-            Err(Error::Refused(why)) if crate::upgrade::refuses_lock_tags(&why) => {
-                self.acquire(key, hold, Duration::MAX, &[]).await?
-            }
-            lock => lock?,
-        };
+        let lock = self.acquire(key, self.lock_duration(), Duration::MAX, tags).await?;
         Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
             Some(value) => Claim::Found(value),
             None => Claim::Missing(Some(lock)),

@@ -166,10 +166,6 @@ pub fn told(seed: &str, nodes: &str) -> Option<String> {
     (port != 0).then(|| format!("{host}:{port}"))
 }
 
-// Released paths.
-#[doc(hidden)]
-pub use BootstrapState as Vigil;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,7 +32,3 @@ pub(crate) mod stalls;
 pub mod time;
 pub(crate) mod unfinished;
 pub(crate) mod zones;
-
-// Released paths.
-#[doc(hidden)]
-pub use hint_holders as keepers;

@@ -13,8 +13,7 @@
 //! Each member decides for itself, so none of this depends on a leader. A base is the Unix time, in ns, at which the
 //! member's monotonic clock was 0; all clocks and times here are converted to bases.
 //!
-//! Sending the time with the leases would take fewer messages, but would tie it to a leader, which may be new, missing or of an
-//! older release.
+//! Sending the time with the leases would take fewer messages, but would tie it to a leader, which may be new or missing.
 
 use super::metadata::{Metadata, NodeId};
 use crate::ordered::{ColdSort, VecMap};

@@ -407,7 +407,3 @@ fn hscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     reply.send(cx.out, next);
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::encoding::hash_limits as limits;

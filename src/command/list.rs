@@ -619,7 +619,3 @@ fn lmpop(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::encoding::list_limits as limits;

@@ -104,36 +104,3 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
 
 #[doc(hidden)]
 pub use search::check_aggregation;
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::table::command::{
-    Categories, Channels, Command, Cx, Databases, Flags, Group, Merge, Run, Spread, category, command, flag,
-    flags, reply_help,
-};
-#[doc(hidden)]
-pub use crate::engine::{self, client_filter, error, keys, parse, reply, scan, spec, table};
-#[doc(hidden)]
-pub use cluster::{replication, sentinel};
-#[doc(hidden)]
-pub use connection::{client as client_admin, tracking};
-#[doc(hidden)]
-pub use geo::search as geo_search;
-#[doc(hidden)]
-pub use hash::expire as hash_expire;
-#[doc(hidden)]
-pub use keyspace::{database, dump, expire, object, sort};
-#[doc(hidden)]
-pub use list::blocking as list_blocking;
-#[doc(hidden)]
-pub use script::function;
-#[doc(hidden)]
-pub use server::{acl, config, debug, info, introspect, latency, memory, persistence, slowlog, syntax};
-#[doc(hidden)]
-pub use set::algebra as set_algebra;
-#[doc(hidden)]
-pub use sorted_set::{combine as sorted_set_combine, pop as sorted_set_pop, range as sorted_set_range};
-#[doc(hidden)]
-pub use stream::{claim as stream_claim, group as stream_group, info as stream_info, read as stream_read};
-#[doc(hidden)]
-pub use string::{bitfield, bitmap, counter, hyperloglog, lcs};

@@ -377,9 +377,3 @@ fn pubsub_help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     );
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::pubsub::{
-    Message, allowed_while_subscribed, answers_by_messages, not_while_subscribed,
-};

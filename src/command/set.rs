@@ -368,7 +368,3 @@ fn pop_some(
     delivery.check(out)?;
     Ok(Some(std::mem::replace(set, kept)))
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::encoding::set_limits as limits;

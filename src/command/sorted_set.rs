@@ -452,7 +452,3 @@ fn has_leading_option(args: Args, option: &str) -> bool {
     let is_option = |word: &&[u8]| word.iter().all(u8::is_ascii_alphabetic) && !parse::is(word, "inf");
     args.iter().skip(2).take_while(is_option).any(|word| parse::is(word, option))
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::encoding::sorted_set_limits as limits;

@@ -144,7 +144,3 @@ fn unwatch(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     cx.out.ok();
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::run::multi::{end_watches, leave, watches_hold};

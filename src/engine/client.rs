@@ -27,6 +27,7 @@ use super::settle::unconfirmed::Unconfirmed;
 use super::table::Row;
 use super::table::command::{Command, flag};
 use crate::cluster::metadata::NodeId;
+use crate::engine::settle::Conditions;
 use crate::state::State;
 use crate::state::acl::User;
 use crate::state::clients::{ClientShared, client_flag};
@@ -433,10 +434,3 @@ impl Client {
         self.pipeline.has_local_part || !self.pipeline.forwarded.is_empty() && is_outdated()
     }
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use {
-    super::settle::Conditions,
-    job::{BackgroundJob, BackgroundJob as Errand, Migration, Survey, WaitRequest},
-};

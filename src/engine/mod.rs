@@ -251,34 +251,3 @@ fn under_locks<'s>(
     }
     Flow::Next
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::command::server::shared_settings as settings;
-#[doc(hidden)]
-pub use crate::replication::follower as follow;
-#[doc(hidden)]
-pub use crate::routing::dedup as recall;
-#[doc(hidden)]
-pub use {
-    admit::{min_replicas, permission},
-    client::client_filter,
-    keys::tracking,
-    place::{self as forward, self as route, distributed},
-    run::{blocking, multi, script_run},
-    table::{command, rename, spec},
-};
-
-#[doc(hidden)]
-pub mod call {
-    pub use super::call;
-    pub use super::context::{
-        Flow, Prefetched, Prefetched as Foreseen, RequestContext, RequestContext as Site,
-    };
-    pub use super::{run::command as run, table::needs::Needs};
-}
-
-#[doc(hidden)]
-pub mod excerpt {
-    pub use super::call::run;
-}

@@ -46,7 +46,7 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
 use distributed::{Distributed, runs_script};
-use forwarded::Requester;
+use forwarded::{Forwarded, Part, Parts, Requester, Target};
 use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
@@ -350,10 +350,3 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     }
     push(context, parts, merge);
 }
-
-// Earlier releases have exported these items under these paths.
-#[doc(hidden)]
-pub use {
-    forwarded::{Form, Forwarded, Part, Parts, Requester as Caller, Target, by_primary},
-    redirect::{moved, redirects, to_ask},
-};

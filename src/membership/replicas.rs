@@ -9,7 +9,6 @@ use crate::replication::reconciler::{self, Action, Awaited, Position, Question, 
 use crate::server::jobs::Job;
 use crate::state::State;
 use crate::state::replication::catch_up::{self, Query};
-use crate::upgrade;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -171,11 +170,8 @@ impl Membership {
 
     async fn query(self: Rc<Self>, node: NodeId, queries: Vec<Query>) {
         let ask = async { decode(&self.ask(node, kind::QUERIES, &encode(&queries)?).await?) };
-        let answers = match timeout(self.state.cluster.stretched(QUERY_TIMEOUT), ask).await {
-            Ok(Ok(answers)) => Some(answers),
-            Ok(Err(error)) => upgrade::answers_for(&queries, &error.to_string()),
-            Err(_) => None,
-        };
+        let answers: Result<Result<_, Failure>, _> = timeout(self.state.cluster.stretched(QUERY_TIMEOUT), ask).await;
+        let answers = answers.ok().and_then(Result::ok);
         let told = self.with_reconciler(move |reconciler, state| {
             reconciler.told_answers(state, node, &queries, answers, state.cluster.now_ns())
         });

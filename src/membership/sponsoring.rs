@@ -13,7 +13,6 @@ use crate::ordered::VecSet;
 use crate::state::cluster::gateways::{Applied, Question};
 use crate::state::cluster::key_counts::Counts;
 use crate::state::import::Progress;
-use crate::upgrade;
 use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -110,10 +109,7 @@ impl Membership {
         match cluster.lease_left_ms() {
             _ if self.is_leaving.get() => Err("the member that was asked is stopping"),
             // A founder may have yet to share its password.
-            _ if !cluster.is_settled() || !upgrade::knows_releases(&self.state) => {
-                Err("the member that was asked is starting")
-            }
-            _ if upgrade::has_previous(&self.state) => Err("some members run a release without gateways"),
+            _ if !cluster.is_settled() => Err("the member that was asked is starting"),
             0 => Err("the member that was asked has no lease itself"),
             left_ms => Ok(longest_ns.min(left_ms * 1_000_000)),
         }

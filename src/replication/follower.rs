@@ -101,8 +101,7 @@ impl Follower {
         let incoming = replication.incoming.as_ref();
         let is_receiving = incoming.is_some_and(|incoming| incoming.is_receiving(head.stream));
         match record {
-            // Only 0.3.0 sends entries between the parts: see `upgrade.rs`.
-            Record::Entry(_) | Record::Part(_) if is_receiving => {
+            Record::Part(_) if is_receiving => {
                 self.replay_part(state, guard, head.partition, effects)
             }
             // The entry was meant for an earlier copy. It may be skipped only if no reply can depend on this node.
@@ -184,7 +183,7 @@ impl Follower {
             replication.forget_notices();
             replication.log(if is_full { Item::Begin(head.partition) } else { Item::Resume(head.partition) });
         }
-        self.replay_part(state, guard, head.partition, if is_full { effects } else { &[] })
+        self.replay_part(state, guard, head.partition, &[])
     }
 
     /// At a new primary: applies the `further` entries that another node has returned for `question`.

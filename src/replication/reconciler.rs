@@ -25,10 +25,6 @@ mod refused;
 mod restoring;
 mod roles;
 mod room;
-// Released paths.
-#[doc(hidden)]
-pub use Reconciler as Copies;
-
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,6 @@ use crate::engine::table;
 use crate::engine::table::command::flag;
 use crate::state::State;
 use crate::transaction::coordinator::{Coordinator, Outcome};
-use crate::upgrade;
 use crate::worker::Worker;
 use shoal_protocol::resp::Args;
 use std::rc::Rc;
@@ -37,7 +36,7 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     }
     // The messages of a transaction are released together, so no PUBLISH may lie between them.
     let may_publish = !client.has_steps_after(place);
-    if state.are_events_heard() && (!may_publish || upgrade::has_previous(state)) {
+    if state.are_events_heard() && !may_publish {
         return None;
     }
     let mut overlaps = Overlaps::new(state, caller);

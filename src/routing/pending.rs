@@ -10,18 +10,16 @@ use super::run::{Numbers, Run};
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
-use crate::engine::memcache::page::{Page, Position};
+use crate::engine::memcache::page::Position;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::merge::Scanned;
-use crate::engine::place::watch;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
 use crate::engine::table::facts::Fact;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::CONNECT_TIMEOUT;
-use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use redis_protocol::resp2::decode::decode as decode_reply;
@@ -86,13 +84,6 @@ impl<'a> PendingRequest<'a> {
             return Box::pin(self.block(part)).await;
         }
         let mut answers = self.resolve_all(&request.parts, asked, None).await;
-        if request.begins_watch() {
-            for (part, answer) in request.parts.iter().zip(&mut answers) {
-                if upgrade::has_watched_only_the_first(part.places.len(), watch::read_seen(answer).count()) {
-                    *answer = Box::pin(self.resolve_each(part)).await;
-                }
-            }
-        }
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
@@ -118,10 +109,6 @@ impl<'a> PendingRequest<'a> {
         if request.merge == Merge::MoreItems {
             let args = request.parts[0].requests[0].as_args();
             let asked = &args[0];
-            if let Some(page) = Page::of_request(asked).filter(|_| answer == upgrade::KNOWS_NO_PAGES) {
-                self.client.request.listed = Some(Box::new(page.from.next_partition()));
-                return Vec::new();
-            }
             match answer.strip_suffix(multiget::END) {
                 Some(items) => {
                     answer.truncate(items.len());

@@ -11,7 +11,3 @@ pub(crate) mod stopping;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 pub(crate) mod tls;
 pub(crate) mod unix;
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::node::{self, log, service};

@@ -128,9 +128,6 @@ pub struct Cluster {
     at_once: AtomicU64,
     /// Likewise those with `pipeline-order all`.
     ordering_all: AtomicU64,
-    /// See `upgrade::has_previous` and `upgrade::knows_releases`.
-    pub(crate) has_previous: AtomicBool,
-    pub(crate) knows_releases: AtomicBool,
     /// Changes that administrators ask for, on their way to the member's thread.
     pub admin_proposals: Mailbox<AdminProposal>,
     /// The nodes that administrators want this one to meet, on their way to the member's thread.

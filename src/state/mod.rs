@@ -543,25 +543,3 @@ impl State {
         self.stopping.wait_for(|stopping| stopping == 1).await;
     }
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::replication::reconciler as copies;
-#[doc(hidden)]
-pub use clients::{limits, monitors, pause, waiting};
-#[doc(hidden)]
-pub use cluster::contact;
-#[doc(hidden)]
-pub use keyspace::events::{recording, silently};
-#[doc(hidden)]
-pub use keyspace::{access, evict, expiry, lazyfree, partition, version};
-#[doc(hidden)]
-pub use pubsub::{remote_subscribers, tracking};
-#[doc(hidden)]
-pub use replication::{catch_up as full_sync, completions, effect, hints, recent};
-#[doc(hidden)]
-pub use stats::{command_log, errors, histogram, latency, rates};
-#[doc(hidden)]
-pub use sync::{event_count, lock, mailbox};
-#[doc(hidden)]
-pub use transaction as two_phase;

@@ -655,9 +655,5 @@ impl Db {
     }
 }
 
-// Released paths.
-#[doc(hidden)]
-pub use Previous as Met;
-
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,3 @@ pub mod wheel;
 
 #[doc(hidden)]
 pub use index::check::check_search;
-
-// Released paths.
-#[doc(hidden)]
-pub use partial as excerpt;

@@ -134,7 +134,7 @@ fn is_unprintable(char: char) -> bool {
 fn with_verdict_first(status: &str) -> String {
     match status.rsplit_once(VERDICT) {
         Some((details, verdict)) => format!("{verdict}\n{details}"),
-        None => format!("unknown: this node runs an earlier release, which gives no verdict\n\n{status}"),
+        None => format!("unknown: the status has no verdict\n\n{status}"),
     }
 }
 

@@ -20,7 +20,7 @@ const STREAK: u32 = 64;
 const COMBINED_STREAK: u32 = 4;
 /// The most keys of one command whose counts are guessed one by one.
 const MAX_COUNTED_KEYS: usize = 8;
-/// Stands for nil among the numbers. An older node that does not know this value reports a wrong expectation.
+/// Stands for nil among the numbers.
 const NIL: i64 = i64::MIN;
 
 /// What the scripts of one request may assume about replies that they do not wait for.

@@ -10,7 +10,6 @@ use super::{Net, ask, join_all, outcome};
 use crate::process::until_due_at;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Ask, TransactionId};
-use crate::upgrade;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ async fn forget_noted(net: Net) {
     }
     let shares = outcome::primaries(net, all);
     let is_synced =
-        async |node| upgrade::has_previous(state) || ask(net, node, Ask::AwaitDisk).await.is_done();
+        async |node| ask(net, node, Ask::AwaitDisk).await.is_done();
     let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
     let mut synced = PartitionSet::default();
     for (share, is_synced) in shares.values().zip(answers) {

@@ -30,7 +30,7 @@ const COPIES: usize = 10;
 
 /// Whether each command of a transaction that may change a partition ends with a [boundary](Event::boundary) there.
 pub(super) fn has_boundaries(state: &State) -> bool {
-    state.are_events_heard() && !crate::upgrade::has_previous(state)
+    state.are_events_heard()
 }
 
 /// What an attempt has for subscribers, at its coordinator.

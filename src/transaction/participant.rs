@@ -6,7 +6,7 @@
 //! | `lock.rs`, `work.rs`, `vote.rs` | take its locks, run its commands, and make its changes durable |
 //! | `finish.rs` | tells how far a transaction has come, and commits or aborts it |
 //! | `overdue.rs` | ends the transactions whose coordinator is gone |
-//! | `two_phase.rs` | ends those that an earlier release has prepared without votes |
+//! | `two_phase.rs` | ends those that an old log has prepared without votes |
 //!
 //! The partitions' ledgers (`state/transaction/ledger.rs`) decide, under the partitions' locks, what is allowed when.
 //! An answer that a commit relies on is sent only once all in-sync replicas have the state that it reports.
@@ -23,7 +23,6 @@ mod step;
 mod two_phase;
 mod vote;
 mod warm;
-mod watch;
 pub(super) mod work;
 
 pub use overdue::keep;
@@ -38,7 +37,6 @@ use crate::state::replication::{Haste, Waits};
 use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
 use crate::state::{State, unix_ms};
-use crate::upgrade;
 use shoal_protocol::resp::Output;
 use std::future::poll_fn;
 use std::time::Duration;
@@ -85,20 +83,10 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             let Ok(Ok(requests)) = counted.await else { return Answer::Busy };
             Answer::Measured(Usage { requests, ..Usage::default() })
         }
-        Ask::Look { partition, db, keys } => watch::look(net, partition, db, &keys).await,
         Ask::Finish { id, partitions, commit: true } => {
             Box::pin(two_phase::apply(net, id, partitions.into_iter().collect())).await
         }
-        Ask::Outcome { id, decider } => {
-            Box::pin(two_phase::report(net, decider, |partition| two_phase::outcome_at(partition, id))).await
-        }
-        Ask::TwoPhaseStep | Ask::Decide => upgrade::RETRY_LATER,
-        Ask::Recall { id, decider, is_alone, age_ns } => {
-            let recall = |partition: &mut Partition| {
-                upgrade::recall(partition, id, is_alone, age_ns, cluster.now_ns())
-            };
-            Box::pin(two_phase::report(net, decider, recall)).await
-        }
+        Ask::Outcome { id, decider } => Box::pin(two_phase::report(net, id, decider)).await,
         Ask::Measure { partitions, db, prefix, enough } => {
             measure::measure(net, &partitions, (db, &prefix), enough).await
         }
@@ -117,7 +105,7 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             let grant = Box::pin(read_leases::grant(net, *renewal)).await;
             grant.map_or(Answer::Refused, |grant| Answer::Granted(Box::new(grant)))
         }
-        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 | Ask::Unused6 | Ask::Unused8 => Answer::Refused,
+        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 | Ask::Unused4 | Ask::Unused6 | Ask::Unused8 | Ask::Unused9 | Ask::Unused10 | Ask::Unused11 => Answer::Refused,
     }
 }
 

@@ -48,7 +48,7 @@ pub mod kind {
     pub const IMPORT: u8 = 0xa8;
     /// How full and how busy the sender is.
     pub const LOAD: u8 = 0xb5;
-    /// How many workers the sender needs, in two bytes. 0.3.0 refuses it, which its sender ignores.
+    /// How many workers the sender needs, in two bytes.
     pub(crate) const DEMAND: u8 = 0xba;
     /// Which of its forwarded requests the sender still waits for.
     pub const AWAITED: u8 = 0xb8;

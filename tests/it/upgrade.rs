@@ -1,8 +1,6 @@
 //! Clusters in which this release meets the previous one. `SHOAL_PREVIOUS` is the path of that release's binary;
 //! `make test-upgrade` builds it.
 
-mod gateways;
-mod just_started;
 mod under_load;
 
 use std::io::{self, Read, Write};

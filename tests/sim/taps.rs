@@ -250,7 +250,6 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
         }
         Answer::Proposed { place, .. } => format!("{ask} -> {place:?}"),
         Answer::Statuses(all) => format!("{ask} -> [{}]", Vec::from_iter(all.iter().map(status)).join(", ")),
-        Answer::Seen(_) => format!("{ask} -> Seen"),
         other => format!("{ask} -> {other:?}"),
     }
 }

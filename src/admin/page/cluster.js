@@ -8,7 +8,6 @@ const CAUSES = {
   no_copy: "the replica had no copy",
   memory: "the copy was dropped to free memory",
   mostly_changed: "most keys had changed",
-  old_release: "the replica ran an older release",
 };
 
 /** The addresses of all nodes that have been seen, so that each keeps its colour. */

@@ -9,18 +9,8 @@ const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requi
 /// Why a second process of one node is refused.
 pub(crate) const CLONED: &str = "another process already runs as the same node, so one dir is a copy of the other, as on a cloned machine";
 
-/// The remedy for a peer that is too old, and speaks no version after `last`.
-fn upgrade_path(last: u16) -> &'static str {
-    match last {
-        ..6 => {
-            "upgrade through the second 0.1.0, 0.2.0 and 0.3.0: bring all nodes to each of them in turn, and then to this version"
-        }
-        6 => {
-            "upgrade through 0.2.0 and 0.3.0: bring all nodes to each of them in turn, and then to this version"
-        }
-        _ => "upgrade through 0.3.0: first bring all nodes to that release, and then to this version",
-    }
-}
+/// The remedy for a peer that is too old.
+const UPGRADE_PATH: &str = "upgrade through 0.4.0: bring all nodes to each release up to that one in turn, and then to this version";
 
 /// Why a link could not be established, or ended.
 #[derive(Debug)]
@@ -113,7 +103,7 @@ impl std::fmt::Display for LinkError {
                     "no common version of the protocol: this node speaks {} to {}, the peer {} to {}",
                     ours.0, ours.1, theirs.0, theirs.1
                 )?;
-                if theirs.1 < ours.0 { write!(f, "; {}", upgrade_path(theirs.1)) } else { Ok(()) }
+                if theirs.0 < ours.0 { write!(f, "; {UPGRADE_PATH}") } else { Ok(()) }
             }
             LinkError::NoSecret { ours: true } => write!(f, "without a cluster-secret, {WITHOUT_SECRET}"),
             LinkError::NoSecret { ours: false } => {

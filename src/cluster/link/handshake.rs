@@ -30,6 +30,9 @@ use sha2::Sha256;
 
 /// The first and the last version of the protocol between nodes that this program speaks.
 pub const VERSIONS: (u16, u16) = (8, 8);
+/// What 0.3.0 offers. Its protocol 8 lacks much that 0.4.0 has added, so its connections are refused. Then no process of either
+/// side is admitted by the other, as a member first connects to a node that asks it (`membership/joining.rs`).
+const OUTDATED_VERSIONS: (u16, u16) = (7, 8);
 
 /// Ends in a line break, so that a server of another protocol answers with an error at once.
 pub(super) const MAGIC: [u8; 8] = *b"SHOAL1\r\n";
@@ -154,7 +157,7 @@ pub(super) fn answer(
     let mut input = Reader { bytes: &hello[MAGIC.len()..] };
     let theirs = (input.u16(), input.u16());
     let version = me.versions.1.min(theirs.1);
-    let common = version >= me.versions.0.max(theirs.0);
+    let common = version >= me.versions.0.max(theirs.0) && theirs != OUTDATED_VERSIONS;
     let mut out = Writer { bytes: [0; ANSWER], at: 0 };
     out.put(&MAGIC);
     if !common {

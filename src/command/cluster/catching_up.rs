@@ -76,7 +76,7 @@ pub(super) fn describe(state: &State, health: &Health, text: &mut String) {
             map.name(node)
         );
     }
-    let Progress { left, full_syncs } = progress(state, health);
+    let Progress { left, full_syncs, .. } = progress(state, health);
     for (node, left) in left {
         *text += &format!(
             "catching up: node {}: {} copies and about {} keys left; {} being compared, {} getting changes, \
@@ -107,6 +107,5 @@ fn reason(cause: Cause) -> &'static str {
         Cause::NoCopy => "the replica had no copy",
         Cause::Memory => "the copy was dropped to free memory",
         Cause::MostlyChanged => "most keys had changed",
-        Cause::OldRelease => "the replica ran an older release",
     }
 }

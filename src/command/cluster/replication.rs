@@ -303,7 +303,3 @@ fn waitaof(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.client.request.errand = Some(BackgroundJob::CountLogged(request, local > 0));
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::admit::min_replicas::{have_few_copies, lacks_copies, wants_copies};

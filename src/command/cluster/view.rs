@@ -275,7 +275,3 @@ fn own_address(cx: &Cx) -> (String, i64) {
     };
     (host.to_string(), port)
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::place::redirect::to_ask;

@@ -277,7 +277,3 @@ pub fn remember_elsewhere(state: &State, tracker: &Arc<Tracker>, request: Args) 
         }
     }
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::keys::tracking::{Tracked, remember};

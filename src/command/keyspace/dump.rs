@@ -274,9 +274,3 @@ fn restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     cx.keys.send_encoded(key, encoded);
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::client::job::Migration;
-#[doc(hidden)]
-pub use crate::engine::encoding::limits;

@@ -569,7 +569,3 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
     );
     Ok(())
 }
-
-// Released paths.
-#[doc(hidden)]
-pub use crate::engine::table::inspect::Reach;

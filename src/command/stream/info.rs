@@ -11,7 +11,6 @@ use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
 use crate::state::State;
 use crate::store::types::stream::{Group, Producers, Stream, StreamId};
-use crate::upgrade;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 
 /// As the last argument of XINFO STREAM, it leaves out the fields of Redis 8.6 and 8.8 where they have nothing to tell.
@@ -87,7 +86,7 @@ fn is_brief(args: Args) -> bool {
 }
 
 fn brief_for_old_clients(
-    state: &State,
+    _: &State,
     client: &mut Client,
     args: Args,
 ) -> Result<Option<OwnedArgs>, CmdError> {
@@ -97,14 +96,13 @@ fn brief_for_old_clients(
         .split(|byte| *byte == b'.')
         .map(|number| str::from_utf8(number).ok()?.parse::<u32>().ok());
     let is_old = labels.lib_name.starts_with(b"go-redis") && numbers.lt(TOLERANT_GO_REDIS.map(Some));
-    Ok((is_old && !is_brief(args) && !upgrade::has_previous(state))
+    Ok((is_old && !is_brief(args))
         .then(|| args.iter().chain([BRIEF]).collect()))
 }
 
 /// XINFO STREAM key [FULL [COUNT count]]
 fn stream(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
-    // Nodes of the previous release neither take nor send the argument.
-    let shows_all = !is_brief(args) && !upgrade::has_previous(cx.state);
+    let shows_all = !is_brief(args);
     let args = args.first(args.len() - usize::from(is_brief(args)));
     let now_ms = cx.keys.now_ms as u64;
     let stream = cx.keys.read_as::<Stream>(&args[2])?.ok_or(error::NO_SUCH_KEY)?;

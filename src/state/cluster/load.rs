@@ -100,7 +100,7 @@ pub(crate) struct Report {
     pub storage: Storage,
     pub activity: Activity,
     pub room: usize,
-    pub progress: Option<Progress>,
+    pub progress: Progress,
 }
 
 /// What a node has told, and when.
@@ -163,7 +163,7 @@ impl Loads {
 
     /// The same for the catch-ups of its replicas.
     pub(crate) fn progress_of(&self, node: NodeId, now_ns: u64) -> Option<Progress> {
-        self.read(node, now_ns, |told| told.report.progress.clone())?
+        self.read(node, now_ns, |told| told.report.progress.clone())
     }
 
     /// The free memory of the process of `node`, if it has told that lately.

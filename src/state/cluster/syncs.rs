@@ -31,7 +31,7 @@ pub struct Syncs {
 impl Syncs {
     /// What this node tells the others.
     pub(crate) fn progress(&self) -> Progress {
-        Progress { left: self.left.clone(), full_syncs: self.full_syncs }
+        Progress { left: self.left.clone(), full_syncs: self.full_syncs, unused: 0 }
     }
 
     /// What is left to do for all nodes together.
@@ -59,6 +59,8 @@ impl Syncs {
 pub(crate) struct Progress {
     pub(crate) left: VecMap<NodeId, Left>,
     pub(crate) full_syncs: [u64; Cause::ALL.len()],
+    /// Keeps its place in the encoding.
+    unused: u8,
 }
 
 impl Progress {
@@ -82,6 +84,8 @@ pub(crate) struct Left {
     pub(crate) catching_up: usize,
     /// The copies that get all keys, by cause.
     pub(crate) full: [usize; Cause::ALL.len()],
+    /// Keeps its place in the encoding.
+    unused: u8,
     /// About how many keys are known to be left to send.
     pub(crate) keys: usize,
 }
@@ -108,7 +112,6 @@ pub(crate) fn label(cause: Cause) -> &'static str {
         Cause::NoCopy => "no_copy",
         Cause::Memory => "memory",
         Cause::MostlyChanged => "mostly_changed",
-        Cause::OldRelease => "old_release",
     }
 }
 
@@ -120,10 +123,11 @@ mod tests {
     fn reports_add_up_and_are_short_when_idle() {
         let mut sum = Progress::default();
         assert_eq!(postcard::to_stdvec(&sum).unwrap().len(), 5);
-        let left = Left { comparing: 1, catching_up: 2, full: [0, 3, 0, 0], keys: 50 };
-        let told = Progress { left: VecMap::from([(7, left)]), full_syncs: [1, 0, 0, 2] };
+        let left = Left { comparing: 1, catching_up: 2, full: [0, 3, 0], unused: 0, keys: 50 };
+        let told = Progress { left: VecMap::from([(7, left)]), full_syncs: [1, 0, 2], unused: 0 };
+        assert_eq!(postcard::to_stdvec(&told).unwrap(), [1, 7, 1, 2, 0, 3, 0, 0, 50, 1, 0, 2, 0]);
         sum.merge(&told);
         sum.merge(&told);
-        assert_eq!((sum.left[&7].copies(), sum.left[&7].keys, sum.full_syncs), (12, 100, [2, 0, 0, 4]));
+        assert_eq!((sum.left[&7].copies(), sum.left[&7].keys, sum.full_syncs), (12, 100, [2, 0, 4]));
     }
 }

@@ -13,8 +13,7 @@ use std::sync::Arc;
 /// About what a name, a key or a message takes in memory beyond its bytes.
 pub(super) const OVERHEAD_BYTES: usize = 96;
 
-/// In place of the connection of an [`Item::Invalidate`]: no client of the sender caches these keys any more. The previous release
-/// takes it for a closed connection, and goes on tracking the keys.
+/// In place of the connection of an [`Item::Invalidate`]: no client of the sender caches these keys any more.
 pub(super) const UNCACHED: u64 = 0;
 /// Likewise, and only in answer to [`UNCACHED`]: the sender no longer tracks these keys for the receiver.
 pub(super) const UNTRACKED: u64 = u64::MAX;
@@ -123,7 +122,7 @@ pub(crate) struct Change {
     pub key: Vec<u8>,
     /// The connection of the receiver that has made it, or 0.
     pub by: u64,
-    /// `None` if it may concern any database. This travels behind the items (`upgrade.rs`).
+    /// `None` if it may concern any database. This travels behind the items ([`encode_items`]).
     #[serde(skip)]
     pub db: Option<usize>,
 }
@@ -163,10 +162,34 @@ pub(crate) enum Item {
     Invalidate(u64, Option<Vec<Vec<u8>>>),
     /// Answers an [`Item::Invalidate`] for this connection, which is closed.
     Gone(u64),
-    /// Only while the cluster has gateways, which no node of 0.3.0 meets: a release that the sender passes on.
+    /// Only while the cluster has gateways: a release that the sender passes on.
     Relayed(Box<Relayed>),
     /// To a gateway: this other one will release nothing more.
     GatewayGone(NodeId),
+}
+
+/// Encodes numbered `items`. The databases of their changes follow the last one.
+pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {
+    let changes = items.iter().flat_map(|(_, item)| match item {
+        Item::Changed(change) => std::slice::from_ref(change),
+        Item::Broadcast(changes) => changes,
+        _ => &[],
+    });
+    crate::state::transaction::encode(&(items, Vec::from_iter(changes.map(|change| change.db))))
+}
+
+/// The inverse of [`encode_items`].
+pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
+    let (mut items, dbs): (Vec<(u64, Item)>, Vec<Option<usize>>) = postcard::from_bytes(bytes)?;
+    let changes = items.iter_mut().flat_map(|(_, item)| match item {
+        Item::Changed(change) => std::slice::from_mut(change),
+        Item::Broadcast(changes) => changes,
+        _ => &mut [],
+    });
+    for (change, db) in changes.zip(dbs) {
+        change.db = db;
+    }
+    Ok(items)
 }
 
 impl Item {
@@ -239,4 +262,17 @@ impl Parcel {
 /// Names a use of the `key` with this fingerprint, which follows so many `commands` of its transaction in its partition.
 pub(crate) fn use_of(key: u64, commands: u64) -> u64 {
     key.wrapping_add(commands)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_database_of_a_change_follows_the_items() {
+        let bytes = encode_items(&[(7, &Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) }))]);
+        assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2]);
+        let items = decode_items(&bytes).unwrap();
+        assert!(matches!(&items[..], [(7, Item::Changed(change))] if change.db == Some(2)));
+    }
 }

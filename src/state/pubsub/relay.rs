@@ -35,11 +35,10 @@ impl State {
         self.cluster.is_gateway() || (self.audience.lacks_gateways.load(Ordering::Acquire) && !self.is_up())
     }
 
-    /// Whether this node reaches all subscribers, and all members understand what it relays.
+    /// Whether this node reaches all subscribers.
     pub(crate) fn may_relay(&self) -> bool {
         !self.cluster.is_gateway()
             && self.cluster.has_lease()
-            && !self.cluster.has_previous.load(Ordering::Relaxed)
             && !self.audience.lacks_gateways.load(Ordering::Acquire)
     }
 

@@ -9,8 +9,8 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! No such report comes for *foreign* records: those of processes that have ended, and of two-phase commits
-//! (`upgrade.rs`). They are kept for some seconds, and a retry states the age of its request.
+//! No such report comes for *foreign* records: those of processes that have ended.
+//! They are kept for some seconds, and a retry states the age of its request.
 //!
 //! Requests that may block have odd numbers, and all others even ones.
 //!
@@ -35,7 +35,6 @@ const LATE_NS: u64 = 60_000_000_000;
 const MARGIN_NS: u64 = 10_000_000;
 /// The request number of the pseudo-records by which a catch-up says which records may be missing. An answer of 8 bytes
 /// is [`Completions::complete_since`]. One of 9 bytes is a number from [`Completions::dropped`] and a padding byte.
-/// The latter are sent first, because 0.3.0 reads each of them as an unknown `complete_since`.
 const COMPLETE_SINCE_RECORD: u64 = 0;
 
 /// One attempt to send a request: the first, or a retry.

@@ -28,10 +28,7 @@ use crate::store::value::Object;
 use serde::Serialize;
 
 /// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
-///
-/// Some are public because they have been released. Within this crate, match on [`Effect`] instead.
-#[doc(hidden)]
-pub mod kind {
+pub(crate) mod kind {
     /// Run a command.
     pub const COMMAND: u8 = 0;
     /// Set a string in its usual encoding.

@@ -29,7 +29,7 @@ pub enum Record {
     /// The end of a catch-up: the copy is now complete. Instead of effects it carries the epoch in which the
     /// last entry was written, as 8 bytes in little-endian order.
     Last(Head),
-    /// The start of a full sync: the replica begins an empty copy. Only 0.3.0 sends effects with it.
+    /// The start of a full sync: the replica begins an empty copy.
     Begin(Head),
     /// The start of any other catch-up: the replica keeps its keys. Its copy must end with the entry that has the header's number,
     /// and the epoch that the record carries like [`Record::Last`].

@@ -133,8 +133,8 @@ pub enum Ask {
     },
     /// Unused.
     Unused3,
-    /// From 0.3.0: decide a two-phase commit. It is refused, so its fields are not read.
-    Decide,
+    /// Unused.
+    Unused4,
     /// Drop the changes of an aborted transaction or, in a two-phase commit, apply those of a committed one.
     Finish {
         /// The transaction.
@@ -155,28 +155,12 @@ pub enum Ask {
     },
     /// Unused.
     Unused8,
-    /// Return the state of keys of a partition. Only 0.3.0 sends this (`upgrade.rs`).
-    Look {
-        /// The partition.
-        partition: u8,
-        /// The database.
-        db: usize,
-        /// The keys.
-        keys: Vec<Vec<u8>>,
-    },
-    /// From 0.3.0: return the outcome of a two-phase commit whose [`Ask::Decide`] got no answer.
-    Recall {
-        /// The transaction.
-        id: TransactionId,
-        /// Its decider.
-        decider: u8,
-        /// Whether it may have committed without a decision: then there is only the record of the answer.
-        is_alone: bool,
-        /// The time since the decider was first asked to decide, in ns.
-        age_ns: u64,
-    },
-    /// From 0.3.0: a step of a two-phase commit. It is refused, so its fields are not read.
-    TwoPhaseStep,
+    /// Unused.
+    Unused9,
+    /// Unused.
+    Unused10,
+    /// Unused.
+    Unused11,
     /// To a coordinator: is this transaction still running?
     IsRunning(TransactionId),
     /// Forget these decisions of these partitions, which all participants know.
@@ -310,16 +294,16 @@ pub enum Answer {
     Unknown,
     /// The transaction is committed.
     Committed,
-    /// The transaction is not decided yet. Only 0.3.0 answers this.
-    Undecided,
+    /// Unused.
+    Unused10,
     /// The transaction is aborted for good.
     Aborted,
-    /// The state of the keys.
-    Seen(Vec<Seen>),
+    /// Unused.
+    Unused12,
     /// Unused.
     Unused13,
-    /// It is no longer known whether the transaction was committed.
-    Forgotten,
+    /// Unused.
+    Unused14,
     /// The step was carried out.
     Stepped(Stepped),
     /// A script that has exceeded its time limit holds a key, or runs on the node that was asked.

@@ -11,7 +11,6 @@ use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
 use crate::transaction::{ask, join_all};
-use crate::upgrade;
 use futures_util::FutureExt;
 use smallvec::SmallVec;
 
@@ -158,7 +157,7 @@ impl Attempt {
         };
         let is_combined = self.is_combined();
         let is_divisible =
-            self.is_divisible && matches!(end, End::Vote(_)) && !upgrade::has_previous(self.state());
+            self.is_divisible && matches!(end, End::Vote(_));
         let member = self.enlisted(node);
         if is_divisible {
             member.work.push(Work::Divisible);

@@ -19,7 +19,6 @@ use crate::state::transaction::{
 use crate::state::unix_ms;
 use crate::transaction::messages::Announcing;
 use crate::transaction::{Net, OUTCOME_TIMEOUT, within};
-use crate::upgrade;
 use std::time::Duration;
 
 /// How long a message waits for its transaction's turn, in ns. Without a limit, a failover could cause a deadlock: the
@@ -130,11 +129,10 @@ pub(super) async fn commit(
     place: Option<Place>,
     changes: Vec<(u8, PartitionChange)>,
 ) -> Answer {
-    let state = &*net.worker().state;
     let mut response = Response::new(net);
     // A commit that a power cut loses is recovered from the votes, so it need not wait for the disk. Only forgetting
     // the transaction has to (`forgetting.rs`).
-    response.syncs = upgrade::has_previous(state);
+    response.syncs = false;
     let mut statuses = Vec::with_capacity(partitions.iter().count());
     let mut runner = None;
     let mut changes = VecMap::from_iter(changes);

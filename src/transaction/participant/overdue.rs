@@ -12,7 +12,6 @@ use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
-use crate::upgrade;
 use crate::worker::Worker;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +78,6 @@ pub async fn keep(net: Net) {
         if !net.worker().state.cluster.is_on() {
             continue;
         }
-        upgrade::look_for_previous(&net.worker().state);
         net.worker().state.regions.update_tallies();
         let (transactions, is_misfiled) = sweep(net.worker());
         let version = net.worker().state.keyspace.regions_version();

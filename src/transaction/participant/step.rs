@@ -16,7 +16,6 @@ use crate::state::transaction::{Answer, Call, End, Step, TransactionId, Work};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
 use crate::transaction::replies::reply_bytes;
-use crate::upgrade;
 use crate::worker::Worker;
 use crate::worker::prefetch::Expected;
 use std::collections::BTreeMap;
@@ -109,7 +108,7 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
             });
         }
     }
-    state.fits_for_a_crowd(id.node, bytes) || upgrade::insists_on_ordering(state, id.node)
+    state.fits_for_a_crowd(id.node, bytes)
 }
 
 /// Takes the locks of `step` and does its work, except for the deferred commands. It is expected to copy

@@ -1,5 +1,4 @@
-//! Settles the two-phase commits that this node inherits, from a log of 0.2.0 or 0.3.0 or from a primary that ran 0.3.0.
-//! It never begins one.
+//! Settles the two-phase commits that a log of 0.2.0 or 0.3.0 leaves open. A node never begins one.
 //!
 //! Such a transaction has no votes. All its changed partitions but one *prepare*, and then that one, the decider,
 //! commits. Or all prepare as *partners*, and the transaction is committed once they have.
@@ -9,24 +8,26 @@ use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::replication::{Haste, effect};
 use crate::state::transaction::{Answer, Ask, Claim, Decision, Prepared, Stage, Terms, TransactionId};
 use crate::transaction::{Net, ask_primary, join_all, outcome};
-use crate::upgrade;
 
-/// Answers with what `read` finds in the partition with this `number`, once that is durable.
-pub(super) async fn report(net: &Net, number: u8, read: impl FnOnce(&mut Partition) -> Answer) -> Answer {
+/// Minimum time for which a decision is kept, in ns.
+const KEEP_DECISION_NS: u64 = 20_000_000_000;
+
+/// Answers [`Ask::Outcome`], once that is durable.
+pub(super) async fn report(net: &Net, id: TransactionId, number: u8) -> Answer {
     let mut held = enter(net, PartitionSet::from_iter([number])).await;
     let mut response = Response::new(net);
     if !serves(response.state(), &held) {
         return Answer::Elsewhere;
     }
     let partition = &mut *held[0].1;
-    let answer = read(partition);
+    let answer = outcome_at(partition, id);
     response.await_durable(partition);
     drop(held);
     response.confirm(answer).await
 }
 
 /// The outcome of `id` at its decider or one of its partners. What has not been prepared here never will be.
-pub(super) fn outcome_at(partition: &Partition, id: TransactionId) -> Answer {
+fn outcome_at(partition: &Partition, id: TransactionId) -> Answer {
     if partition.ledger().is_some_and(|ledger| ledger.decisions.contains_key(&id)) {
         return Answer::Committed;
     }
@@ -103,7 +104,7 @@ impl Overdue {
             outcome::finish(net, id, self.prepared, commit).await;
         }
         for (number, others, age_ns) in self.decisions {
-            if age_ns > upgrade::KEEP_DECISION_NS && outcome::finish(net, id, others, true).await {
+            if age_ns > KEEP_DECISION_NS && outcome::finish(net, id, others, true).await {
                 finish::forget(net, vec![(id, number)]).await;
             }
         }

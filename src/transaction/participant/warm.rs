@@ -3,13 +3,13 @@
 use crate::engine::error::CmdError;
 use crate::engine::keys::access::{is_repeatable, visit_keys};
 use crate::engine::table;
+use crate::state::State;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::Waits;
 use crate::state::replication::effect::{Effect, Effects};
 use crate::state::transaction::{Answer, PartitionChange, Step, TransactionId, Work};
 use crate::state::warm::write_back::{Change, SMALL_BYTES};
 use crate::state::warm::{Access, Fetches, Promise, Refusal};
-use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::transaction::{Net, UPSTREAM_TIMEOUT, within};
 use std::collections::BTreeMap;
@@ -189,27 +189,6 @@ fn repeatable_changes(state: &State, effects: &[u8]) -> Option<BTreeMap<DbKey, C
         }
     }
     Some(changes)
-}
-
-/// Fetches and stores `keys` before they are watched. Storing them later would count as a change, and abort the transaction.
-pub(super) async fn load_watched(net: &Net, number: u8, db: usize, keys: &[Vec<u8>]) {
-    let state = &*net.worker().state;
-    let stats = net.worker().stats();
-    let mut fetches = fetch(net, |want| keys.iter().for_each(|key| want(db, key))).await;
-    loop {
-        if let Some(mut partition) = state.keyspace.try_enter(number) {
-            if partition.is_led() && !partition.is_misfiled() && !partition.is_paused {
-                for key in keys.iter().filter(|key| state.keyspace.partition_of(db, key) == number) {
-                    if !partition.ledger().is_some_and(|ledger| ledger.pins(db, key)) {
-                        partition.load((state, stats), (db, key), unix_ms(), &mut fetches);
-                    }
-                }
-                partition.tell_copies(number);
-            }
-            return;
-        }
-        net.give_way().await;
-    }
 }
 
 /// Fetches the missing ones among the keys that `list` passes to its argument.

@@ -88,8 +88,7 @@ fn a_stranger_gets_no_proof_whatever_version_it_claims() {
     }
 }
 
-/// What a node of protocol 5 is told.
-const THREE_STEPS: &str = "the peer 4 to 5; upgrade through the second 0.1.0, 0.2.0 and 0.3.0:";
+const ADVICE: &str = "upgrade through 0.4.0:";
 
 /// Waits until both the log and CLUSTER STATUS of `node` have this `advice` on how to upgrade.
 fn await_advice(node: &Server, advice: &str) {
@@ -101,15 +100,12 @@ fn await_advice(node: &Server, advice: &str) {
 
 #[test]
 fn a_node_that_is_too_old_is_refused_with_advice() {
-    for (versions, advice) in [
-        ((4, 5), THREE_STEPS),
-        ((4, 6), "the peer 4 to 6; upgrade through 0.2.0 and 0.3.0:"),
-        ((6, 7), "the peer 6 to 7; upgrade through 0.3.0:"),
-    ] {
+    // The last range is that of 0.3.0.
+    for versions in [(4, 5), (6, 7), (7, 8)] {
         let node = member_with(None, &["--cluster-secret", "s"]);
         let older = Identity { secret: "s".into(), versions, ..stranger(0) };
         assert!(matches!(link(&node, &older), Err(LinkError::Version { theirs: (8, _), .. })));
-        await_advice(&node, advice);
+        await_advice(&node, &format!("the peer {} to {}; {ADVICE}", versions.0, versions.1));
     }
 }
 
@@ -131,7 +127,7 @@ fn a_node_that_asks_a_cluster_that_is_too_old_gives_advice() {
     runtime.block_on(async {
         tokio::select! {
             () = refusing => {}
-            advised = tokio::task::spawn_blocking(move || await_advice(&node, THREE_STEPS)) => advised.expect("the advice"),
+            advised = tokio::task::spawn_blocking(move || await_advice(&node, &format!("the peer 4 to 5; {ADVICE}"))) => advised.expect("the advice"),
         }
     });
 }

@@ -16,7 +16,6 @@ const LAYERS: &[&str] = &[
     "store",
     "script",
     "state",
-    "upgrade",
     "engine",
     "command",
     "worker",

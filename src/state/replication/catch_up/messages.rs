@@ -74,11 +74,9 @@ pub enum Cause {
     Memory,
     /// Finding the keys that differ would cost more than sending all.
     MostlyChanged,
-    /// It runs a release that cannot catch up.
-    OldRelease,
 }
 
 impl Cause {
-    pub(crate) const ALL: [Cause; 4] =
-        [Cause::NoCopy, Cause::Memory, Cause::MostlyChanged, Cause::OldRelease];
+    pub(crate) const ALL: [Cause; 3] =
+        [Cause::NoCopy, Cause::Memory, Cause::MostlyChanged];
 }

@@ -196,9 +196,7 @@ impl Sending {
 
     /// Writes the `remains` of a key. A stale value is left out if it is large enough to delay other records.
     fn write_remains(&self, out: &mut Vec<u8>, db: usize, remains: &Entry) {
-        // Remains with tags are left out for 0.3.0, which would attach the tags to the key itself.
-        let is_misread = self.base == Base::Empty(Cause::OldRelease) && remains.is_attached();
-        if !is_worth_staging(remains.weight()) && !is_misread {
+        if !is_worth_staging(remains.weight()) {
             effect::write_remains(out, db, remains);
         }
     }

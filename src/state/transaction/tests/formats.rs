@@ -98,15 +98,15 @@ fn a_commit_keeps_its_bytes() {
     assert_eq!(written, [&[18, 1, 4, 32][..], &bits, &[stored.len() as u8], &stored].concat());
 }
 
-/// The bytes are those that nodes of 0.3.0 send and expect.
+/// The bytes are those that nodes of the previous release send and expect.
 #[test]
 fn messages_keep_their_encoding() {
     let release = Ask::Release { id: id(1), partitions: vec![9] };
     assert_eq!(postcard::to_stdvec(&release).unwrap(), [2, 1, 1, 1, 9]);
     assert_eq!(postcard::to_stdvec(&Ask::IsRunning(id(1))).unwrap(), [12, 1, 1]);
     assert_eq!(postcard::to_stdvec(&End::Release).unwrap(), [3]);
-    let answers = [Answer::Busy, Answer::Done, Answer::Refused, Answer::Forgotten, Answer::Unsaved];
-    assert_eq!(postcard::to_stdvec(&answers).unwrap(), [2, 5, 7, 14, 17]);
+    let answers = [Answer::Busy, Answer::Done, Answer::Refused, Answer::Unsaved];
+    assert_eq!(postcard::to_stdvec(&answers).unwrap(), [2, 5, 7, 17]);
     let wanted = Wanted { partition: 9, keys: vec![b"k".into()], ..Wanted::default() };
     let copy = Work::Copy { wanted, values: Values::Whole, dbs: vec![4] };
     assert_eq!(postcard::to_stdvec(&copy).unwrap(), [2, 9, 0, 1, 1, b'k', 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 4]);

@@ -192,7 +192,7 @@ impl Notes {
                 self.move_to(layout);
                 self.sync_state = sync_state;
                 self.emitted.sync_state = (layout, sync_state);
-                // A `Trust` record follows, unless the primary runs an older version that has none.
+                // A `Trust` record follows, except in old logs.
                 self.follow_trust(Trust::default());
             }
             Remark::LateFlushers(nodes) => {

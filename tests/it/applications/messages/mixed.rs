@@ -52,7 +52,6 @@ fn messages_arrive_once_and_are_counted(site: &Site) {
                     let count =
                         shape.run(&mut client, keys, &increments_and(keys, &format!("{publish} {shape:?}")));
                     assert!(shape != Shape::Plain || count.int() == Some(3), "{publish}: {count}");
-                    // The older release keeps no order between events and messages.
                     let mut expected = [keys, &[format!("{shape:?}")]].concat();
                     expected.sort();
                     for subscriber in &mut subscribers {

@@ -150,14 +150,12 @@ tests:
   - name: a node fills up, beside one that evicts and one without a limit
     interval: 1m
     input_series:
-      - { series: 'redis_memory_used_bytes{job="shoal", instance="a"}', values: 85x40 95x39 }
-      - { series: 'redis_memory_max_bytes{job="shoal", instance="a"}', values: 100x80 }
+      - { series: 'shoal_memory_outside_quotas_used_bytes{job="shoal", instance="a"}', values: 85x40 95x39 }
+      - { series: 'shoal_memory_outside_quotas_max_bytes{job="shoal", instance="a"}', values: 100x80 }
       - { series: 'redis_instance_info{job="shoal", instance="a", maxmemory_policy="noeviction"}', values: 1x80 }
-      - { series: 'redis_memory_used_bytes{job="shoal", instance="b"}', values: 99x80 }
-      - { series: 'redis_memory_max_bytes{job="shoal", instance="b"}', values: 100x80 }
+      - { series: 'shoal_memory_outside_quotas_used_bytes{job="shoal", instance="b"}', values: 99x80 }
+      - { series: 'shoal_memory_outside_quotas_max_bytes{job="shoal", instance="b"}', values: 100x80 }
       - { series: 'redis_instance_info{job="shoal", instance="b", maxmemory_policy="allkeys-lru"}', values: 1x80 }
-      - { series: 'redis_memory_used_bytes{job="shoal", instance="c"}', values: 99x80 }
-      - { series: 'redis_memory_max_bytes{job="shoal", instance="c"}', values: 0x80 }
       - { series: 'redis_instance_info{job="shoal", instance="c", maxmemory_policy="noeviction"}', values: 1x80 }
     alert_rule_test:
       - { alertname: ShoalMemoryNearlyFull, eval_time: 40m, exp_alerts: [] }
