@@ -170,7 +170,8 @@ impl Membership {
 
     async fn query(self: Rc<Self>, node: NodeId, queries: Vec<Query>) {
         let ask = async { decode(&self.ask(node, kind::QUERIES, &encode(&queries)?).await?) };
-        let answers: Result<Result<_, Failure>, _> = timeout(self.state.cluster.stretched(QUERY_TIMEOUT), ask).await;
+        let answers: Result<Result<_, Failure>, _> =
+            timeout(self.state.cluster.stretched(QUERY_TIMEOUT), ask).await;
         let answers = answers.ok().and_then(Result::ok);
         let told = self.with_reconciler(move |reconciler, state| {
             reconciler.told_answers(state, node, &queries, answers, state.cluster.now_ns())

@@ -101,9 +101,7 @@ impl Follower {
         let incoming = replication.incoming.as_ref();
         let is_receiving = incoming.is_some_and(|incoming| incoming.is_receiving(head.stream));
         match record {
-            Record::Part(_) if is_receiving => {
-                self.replay_part(state, guard, head.partition, effects)
-            }
+            Record::Part(_) if is_receiving => self.replay_part(state, guard, head.partition, effects),
             // The entry was meant for an earlier copy. It may be skipped only if no reply can depend on this node.
             Record::Entry(_) if incoming.is_some_and(|incoming| incoming.excludes(head.stream)) => {
                 if counts_as_in_sync() {

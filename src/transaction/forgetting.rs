@@ -33,8 +33,7 @@ async fn forget_noted(net: Net) {
         all.extend(partitions);
     }
     let shares = outcome::primaries(net, all);
-    let is_synced =
-        async |node| ask(net, node, Ask::AwaitDisk).await.is_done();
+    let is_synced = async |node| ask(net, node, Ask::AwaitDisk).await.is_done();
     let answers = join_all(shares.keys().map(|node| is_synced(*node))).await;
     let mut synced = PartitionSet::default();
     for (share, is_synced) in shares.values().zip(answers) {

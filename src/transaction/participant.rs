@@ -105,7 +105,15 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             let grant = Box::pin(read_leases::grant(net, *renewal)).await;
             grant.map_or(Answer::Refused, |grant| Answer::Granted(Box::new(grant)))
         }
-        Ask::Unused0 | Ask::Unused1 | Ask::Unused3 | Ask::Unused4 | Ask::Unused6 | Ask::Unused8 | Ask::Unused9 | Ask::Unused10 | Ask::Unused11 => Answer::Refused,
+        Ask::Unused0
+        | Ask::Unused1
+        | Ask::Unused3
+        | Ask::Unused4
+        | Ask::Unused6
+        | Ask::Unused8
+        | Ask::Unused9
+        | Ask::Unused10
+        | Ask::Unused11 => Answer::Refused,
     }
 }
 

@@ -10,7 +10,8 @@ const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requi
 pub(crate) const CLONED: &str = "another process already runs as the same node, so one dir is a copy of the other, as on a cloned machine";
 
 /// The remedy for a peer that is too old.
-const UPGRADE_PATH: &str = "upgrade through 0.4.0: bring all nodes to each release up to that one in turn, and then to this version";
+const UPGRADE_PATH: &str =
+    "upgrade through 0.4.0: bring all nodes to each release up to that one in turn, and then to this version";
 
 /// Why a link could not be established, or ended.
 #[derive(Debug)]

@@ -85,19 +85,14 @@ fn is_brief(args: Args) -> bool {
     args.len() > 3 && &args[args.len() - 1] == BRIEF
 }
 
-fn brief_for_old_clients(
-    _: &State,
-    client: &mut Client,
-    args: Args,
-) -> Result<Option<OwnedArgs>, CmdError> {
+fn brief_for_old_clients(_: &State, client: &mut Client, args: Args) -> Result<Option<OwnedArgs>, CmdError> {
     let labels = client.shared.labels.lock();
     let numbers = labels
         .lib_version
         .split(|byte| *byte == b'.')
         .map(|number| str::from_utf8(number).ok()?.parse::<u32>().ok());
     let is_old = labels.lib_name.starts_with(b"go-redis") && numbers.lt(TOLERANT_GO_REDIS.map(Some));
-    Ok((is_old && !is_brief(args))
-        .then(|| args.iter().chain([BRIEF]).collect()))
+    Ok((is_old && !is_brief(args)).then(|| args.iter().chain([BRIEF]).collect()))
 }
 
 /// XINFO STREAM key [FULL [COUNT count]]

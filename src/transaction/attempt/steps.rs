@@ -156,8 +156,7 @@ impl Attempt {
             _ => None,
         };
         let is_combined = self.is_combined();
-        let is_divisible =
-            self.is_divisible && matches!(end, End::Vote(_));
+        let is_divisible = self.is_divisible && matches!(end, End::Vote(_));
         let member = self.enlisted(node);
         if is_divisible {
             member.work.push(Work::Divisible);

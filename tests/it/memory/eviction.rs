@@ -253,9 +253,12 @@ const LFU_CACHE: [&str; 2] = ["--cache", "c db=0 maxmemory=4mb policy=allkeys-lf
 
 #[test]
 fn a_cluster_keeps_the_keys_that_are_in_use() {
-    let cluster = Cluster::start_with(3, &[&LFU_CACHE[..], &[LONGEST_LEASE]].concat());
-    let lost = hot_keys_lost(&mut cluster.nodes[0].connect(), "once");
-    assert!(lost <= 2, "{lost}");
+    for cache in [LFU_CACHE, ["--cache", "c db=0 maxmemory=4mb policy=allkeys-adaptive"]] {
+        let alone = hot_keys_lost(&mut node(&cache).connect(), "once");
+        let cluster = Cluster::start_with(3, &[&cache[..], &[LONGEST_LEASE]].concat());
+        let lost = hot_keys_lost(&mut cluster.nodes[0].connect(), "once");
+        assert!(lost <= alone + 2, "{cache:?}: {lost}, and {alone} at one node");
+    }
 }
 
 #[test]

@@ -77,6 +77,5 @@ pub enum Cause {
 }
 
 impl Cause {
-    pub(crate) const ALL: [Cause; 3] =
-        [Cause::NoCopy, Cause::Memory, Cause::MostlyChanged];
+    pub(crate) const ALL: [Cause; 3] = [Cause::NoCopy, Cause::Memory, Cause::MostlyChanged];
 }

@@ -172,7 +172,11 @@ fn copies_that_fail_outlast_a_restart() {
         await_rewrite(&mut host.start());
         fill(host.server());
         relay.set(Mode::Dead);
-        assert_eq!(says(&mut host.server().connect(), "DEL hash") == ":1", appendonly == "yes");
+        let reply = says(&mut host.server().connect(), "DEL hash");
+        assert!(
+            if appendonly == "yes" { reply == ":1" } else { reply.contains("has missed a deletion") },
+            "{reply}"
+        );
         run(host.server(), &["LPOP list", "EXPIRE set 1000", last]);
         assert_eq!(["writes_pending", "in_sync"].map(|name| figure(host.server(), name)), [3.0, 0.0]);
         host.kill();

@@ -92,7 +92,7 @@ fn a_deletion_that_a_crash_would_undo_is_made_but_not_acknowledged() {
     }
     let mut binary = memcache_binary::Client::connect(node.memcached_addr()).expect("it listens");
     let replies = binary.exchange(&Packet::request(4, b"", b"binary", b"").bytes());
-    assert!(replies.is_err() || replies.is_ok_and(|all| all.iter().all(|reply| reply.status > 1)));
+    assert_eq!(replies.err().map(|error| error.kind()), Some(std::io::ErrorKind::UnexpectedEof));
     check(&mut node.connect(), &[("SET other 1", "+OK"), (&format!("EXISTS {keys}"), ":0")]);
     relay.set(Mode::Open);
     eventually("the deletions are made up", || ask_memcached(&old, &format!("get {keys}")) == "END");

@@ -117,7 +117,11 @@ fn a_removal_that_fails_outlasts_a_restart() {
         let mut client = host.start();
         await_rewrite(&mut client);
         relay.set(Mode::Dead);
-        assert_eq!(says(&mut client, "DEL k") == ":0", appendonly == "yes");
+        let reply = says(&mut client, "DEL k");
+        assert!(
+            if appendonly == "yes" { reply == ":0" } else { reply.contains("has missed a deletion") },
+            "{reply}"
+        );
         assert!(!client.line(last).expect("a reply").is_error());
         await_rewrite(&mut client);
         host.kill();

@@ -127,7 +127,7 @@ impl Run {
             println!("{request:.90} -> {ours:.60}");
             if ours.contains("upstream: the key cannot be fetched") {
                 self.refused += 1;
-            } else if ours.contains("has run, but a server has missed a deletion") {
+            } else if self.nodes.len() == 1 && ours.contains("has run, but a server has missed a deletion") {
                 reply(&mut self.model, &request);
             } else {
                 assert_eq!(ours, reply(&mut self.model, &request), "{request}");

@@ -8,6 +8,7 @@ use crate::harness::{eventually, node, patiently};
 use crate::scripting::scripts::pipeline;
 use std::fs;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 const DEFAULT_RULES: &str = r#"["save" "3600 1 300 100 60 10000"]"#;
@@ -68,15 +69,14 @@ fn members_keep_their_data_by_their_logs_alone() {
 #[test]
 fn rules_that_are_set_make_backups_and_transactions_come_back_whole_after_two_crashes() {
     let Some(mut three) = Three::start(&["--save", "1 1"]) else { return };
-    let done = AtomicI64::new(0);
-    std::thread::scope(|scope| {
-        let client = three.connect(1);
-        scope.spawn(|| count_until_failure(client, "n", &done));
-        eventually("all have saved", || three.0.iter().all(|host| has_files(host) == (true, true)));
-        let saved = done.load(Ordering::SeqCst);
-        eventually("more is written", || done.load(Ordering::SeqCst) > saved + 5);
-        three.0[1..].iter_mut().for_each(Host::kill);
-    });
+    let (client, done) = (three.connect(1), Arc::new(AtomicI64::new(0)));
+    let counting = Arc::clone(&done);
+    let writer = std::thread::spawn(move || count_until_failure(client, "n", &counting));
+    eventually("all have saved", || three.0.iter().all(|host| has_files(host) == (true, true)));
+    let saved = done.load(Ordering::SeqCst);
+    eventually("more is written", || done.load(Ordering::SeqCst) > saved + 5);
+    three.0[1..].iter_mut().for_each(Host::kill);
+    writer.join().expect("the writer ends");
     three.0[1..].iter_mut().for_each(Host::spawn);
     three.assert_keys(KEYS);
     assert!(counted(&mut three.connect(0), "n") >= done.load(Ordering::SeqCst));

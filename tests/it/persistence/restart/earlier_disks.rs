@@ -2,9 +2,9 @@
 
 use super::{ALWAYS, KEYS, Three};
 use crate::harness::asking::says;
-use crate::harness::cluster::signal;
+use crate::harness::cluster::{SETTLES, signal};
 use crate::harness::disk::Host;
-use crate::harness::{self, eventually};
+use crate::harness::{self, eventually_within};
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::TempDir;
 use std::path::Path;
@@ -54,7 +54,7 @@ fn assert_one_history(three: &mut Three) {
         "{}",
         three.logs()
     );
-    eventually("all have the same users", || {
+    eventually_within(SETTLES, "all have the same users", || {
         let users = [0, 1, 2].map(|at| says(&mut three.connect(at), "ACL USERS"));
         users.iter().all(|own| *own == users[0])
     });
@@ -82,7 +82,7 @@ mod long {
         start_restored(&mut three);
         three.0[0].spawn();
         assert_one_history(&mut three);
-        eventually("the gateway follows", || {
+        eventually_within(SETTLES, "the gateway follows", || {
             says(&mut gateway.connect(), "DBSIZE") == format!(":{}", KEYS - 100)
         });
     }
@@ -93,7 +93,7 @@ mod long {
         signal(three.0[0].server(), "STOP");
         start_restored(&mut three);
         signal(three.0[0].server(), "CONT");
-        eventually("it stops", || three.0[0].exit().is_some());
+        eventually_within(SETTLES, "it stops", || three.0[0].exit().is_some());
         assert!(three.0[0].log().contains("Start this node again"), "{}", three.logs());
         three.0[0].spawn();
         assert_one_history(&mut three);

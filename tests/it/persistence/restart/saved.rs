@@ -93,13 +93,25 @@ fn received_copies_count_as_changes() {
 /// Otherwise its keys would come back in just those partitions that happen to have no other file.
 #[test]
 fn a_backup_at_one_member_is_refused_with_the_remedy() {
-    let Some(mut three) = Three::start(&[]) else { return };
+    refuse_a_backup(&[], 0);
+}
+
+#[test]
+fn a_backup_at_one_member_does_not_replace_its_log() {
+    refuse_a_backup(RULES, KEYS);
+}
+
+/// Restarts a cluster with another server's snapshot at one member. It has to come back with so many of its own `keys`.
+fn refuse_a_backup(directives: &[&str], keys: usize) {
+    let Some(mut three) = Three::start(directives) else { return };
     let mut other = Host::new(&[]).expect("the others have a compiler");
     pipeline(&mut other.start(), (0..KEYS).map(|nth| format!("SET key{nth} other")).chain(["SAVE".into()]));
     three.0.iter_mut().for_each(Host::kill);
     fs::copy(other.dir.join("dump.rdb"), three.0[0].dir.join("dump.rdb")).expect("copied");
     three.0.iter_mut().for_each(Host::spawn);
-    three.assert_keys(0);
+    three.assert_keys(keys);
+    let values = pipeline(&mut three.connect(0), (0..KEYS).map(|nth| format!("GET key{nth}")));
+    assert!(!values.iter().any(|value| value.contains("other")), "{}", three.logs());
     assert!(three.0[0].log().contains("run: shoal restore"), "{}", three.logs());
     assert!(three.0[0].dir.join("dump.rdb.not-loaded-1").exists());
 }
