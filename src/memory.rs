@@ -34,8 +34,8 @@ pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
 pub(crate) use account::{
-    Account, SMALL_REPLY_BYTES, bytes_in_accounts, guess_replies, is_backed_up, is_beyond_budget,
-    is_overdrawn, is_taken_by_others, was_taken_by_others,
+    Account, SMALL_REPLY_BYTES, bytes_in_accounts, fills_window, guess_replies, is_backed_up,
+    is_beyond_budget, is_overdrawn, is_taken_by_others, was_taken_by_others, window,
 };
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};

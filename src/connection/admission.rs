@@ -36,6 +36,18 @@ pub(super) enum Entry {
     Admitted(Rc<Admission>, Ticket),
 }
 
+impl Entry {
+    /// See [`Connection::return_ticket`].
+    #[inline]
+    pub(super) fn return_ticket(&mut self) {
+        if let Entry::Admitted(admission, ticket) = self {
+            admission.window.borrow_mut().finish(*ticket);
+            admission.let_in();
+            *self = Entry::None;
+        }
+    }
+}
+
 /// A worker's window, and the connections that wait for room in it.
 pub(super) struct Admission {
     worker: Rc<Worker>,
@@ -153,10 +165,6 @@ impl Connection {
     /// Makes room for others, as its input is answered or waits for something else than workers.
     #[inline]
     pub(super) fn return_ticket(&mut self) {
-        if let Entry::Admitted(admission, ticket) = &self.entry {
-            admission.window.borrow_mut().finish(*ticket);
-            admission.let_in();
-            self.entry = Entry::None;
-        }
+        self.entry.return_ticket();
     }
 }

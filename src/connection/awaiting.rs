@@ -2,9 +2,9 @@
 //! replicas, and for what all nodes must know. Also waits for the append-only log, and for upstream servers. The usual waits
 //! come here only if they fail or last (`parking.rs`).
 
-use super::early::EarlyReplies;
+use super::early::{EarlyReplies, Socket};
 use super::socket::Stream;
-use super::{Connection, READ_ON_BYTES, abandoned, note_sent};
+use super::{Connection, READ_ON_BYTES, abandoned};
 use crate::broadcast::settings;
 use crate::config::id;
 use crate::engine::admit::cut_off;
@@ -27,8 +27,7 @@ use crate::upstream::warm::fetch_ahead;
 use crate::worker::codec::{Protocol, Turn};
 use crate::worker::tasks::erased;
 use crate::worker::{REQUEST_TIMEOUT, patience};
-use bytes::Bytes;
-use shoal_protocol::resp::{Mark, Proto};
+use shoal_protocol::resp::Proto;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
@@ -297,13 +296,15 @@ impl Connection {
         let shared = Arc::clone(&self.client.shared);
         let may_withdraw = self.may_withdraw();
         let stream = RefCell::new(&mut self.stream);
-        let mut early = EarlyReplies::default();
-        let mut send_early = |answers: &mut [(Mark, Bytes)]| {
-            early.send(&self.output, answers, |bytes| {
-                // If the socket has failed, so will the write at the end of the batch.
-                let written = stream.borrow_mut().try_write(bytes);
-                written.inspect(|sent| note_sent(&self.worker, &shared, *sent)).unwrap_or(0)
-            })
+        let arrived = self.input.len();
+        let mut outlet = Socket {
+            worker: &self.worker,
+            shared: &shared,
+            stream: &stream,
+            input: &mut self.input,
+            output: &self.output,
+            entry: &mut self.entry,
+            early: EarlyReplies::default(),
         };
         let mut queued_ns = None;
         let noting = async {
@@ -314,7 +315,7 @@ impl Connection {
                 flight,
                 answered,
                 until,
-                Some(&mut send_early)
+                Some(&mut outlet)
             ));
             noting_input(|task| stream.borrow().poll_read_ready(task).is_ready(), &mut queued_ns, answering)
                 .await;
@@ -325,8 +326,12 @@ impl Connection {
             () = abandoned::withdraw(&self.worker, &shared, &stream), if may_withdraw => {}
             () = routing::pass_on_hang_up(&self.worker, &shared), if may_search => {}
         }
+        let early = outlet.early;
         if let Some(end) = early.end(&mut self.output, answered) {
             self.confirmed = end;
+        }
+        if self.input.len() > arrived && self.after == Turn::Done {
+            self.after = Turn::Again;
         }
         self.client.stopwatch.queued_ns = self.client.stopwatch.queued_ns.or(queued_ns);
     }

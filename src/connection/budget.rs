@@ -2,7 +2,7 @@
 
 use super::Connection;
 use crate::process::uptime_ns;
-use crate::state::clients::client_flag;
+use crate::state::clients::limits;
 use std::sync::atomic::Ordering;
 
 /// How much counts of what a request has only announced: the first step by which its buffer grows.
@@ -13,10 +13,7 @@ impl Connection {
     #[inline]
     pub(super) fn settle_account(&mut self) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
-        // Nobody may wait for a connection that cannot be closed.
-        let exempt =
-            client_flag::NO_EVICT | client_flag::FOLLOWER | client_flag::EMBEDDED | client_flag::INTERNAL;
-        if self.output.is_empty() || shared.has_flag(exempt) {
+        if self.output.is_empty() || !limits::may_be_awaited(shared) {
             request.relayed_bytes = 0;
             request.account.settle(0);
         } else {

@@ -184,6 +184,17 @@ pub(super) fn budget() -> usize {
     (room(For::Work) / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
 }
 
+/// How many bytes of answers one pipeline should have at once.
+pub(crate) fn window() -> usize {
+    budget() / 2
+}
+
+/// Whether so many `bytes` exceed the [`window`]. For a few, that reads none of the counts that other workers write.
+#[inline]
+pub(crate) fn fills_window(bytes: usize) -> bool {
+    bytes > ALWAYS_ALLOWED / 4 && bytes > window()
+}
+
 /// How much may be held when a further request begins.
 fn most_held() -> usize {
     budget().max(TOLERATED.load(Relaxed))

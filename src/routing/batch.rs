@@ -1,11 +1,14 @@
 //! Gets the answers to the forwarded requests of one batch of a connection, wave by wave.
+//!
+//! Replies usually leave at the end of the batch. But its length rests on a guess of their size. If they turn out to take too much
+//! memory, the batch waits until its client has read the first ones. Answers that arrive meanwhile may be dropped (`size.rs`).
 
 use super::flight::Flight;
 use super::outcome::Failure;
 use super::pending::resend::Resender;
 use super::run::{self, Numbers};
 use super::{
-    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script,
+    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
     without_report,
 };
 use crate::command::connection::tracking::remember_elsewhere;
@@ -21,7 +24,9 @@ use crate::engine::settle::messages;
 use crate::engine::settle::unconfirmed::Answered;
 use crate::engine::table::command::{Merge, flag};
 use crate::engine::table::footprint::{self, Footprint};
+use crate::memory;
 use crate::state::State;
+use crate::state::clients::limits;
 use crate::state::cluster::unknown::Cause;
 use crate::transaction::Task;
 use crate::transaction::coordinator::Outcome;
@@ -34,14 +39,21 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 /// How long early replies may hold up the later stages, for replicas or the log.
 const EARLY_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends the client the first answers of a batch, which are final. It may take them. Returns false if they are too large.
-type SendEarly<'a> = &'a mut dyn FnMut(&mut [(Mark, Bytes)]) -> bool;
+/// The way to a batch's client, before the batch has ended.
+pub(crate) trait Outlet {
+    /// Takes the first `answers`, which are final, and sends what it can without waiting. Returns false if it takes none.
+    fn send(&mut self, answers: &mut [(Mark, Bytes)]) -> bool;
+
+    /// Ready with true once all that it has taken is sent, and with false if the batch must not wait for that.
+    fn poll_sent(&mut self, task: &mut Context<'_>) -> Poll<bool>;
+}
 
 /// A batch that is being answered. The *place* of a request is its index among the forwarded ones.
 struct Batch<'a> {
@@ -51,8 +63,13 @@ struct Batch<'a> {
     until: &'a mut Instant,
     /// By place, the original commands of transactions whose script digests were replaced by sources for sending.
     queues: BTreeMap<usize, SmallVec<[OwnedArgs; 1]>>,
-    /// The length of the answers so far.
+    /// `None` once early replies have failed. The end of the batch deals with the cause.
+    outlet: Option<&'a mut dyn Outlet>,
+    /// All requests before this place are answered.
+    leading: usize,
+    /// The length of the answers that it holds, and of those that the client has got to make room.
     bytes: usize,
+    drained_bytes: usize,
     has_failed: bool,
     has_unknown: bool,
 }
@@ -65,7 +82,7 @@ pub(crate) async fn answer(
     flight: Option<Box<Flight>>,
     answered: &mut Answered,
     until: &mut Instant,
-    send_early: Option<SendEarly<'_>>,
+    outlet: Option<&mut dyn Outlet>,
 ) {
     if !crate::broadcast::settings::known(worker, client, *until).await {
         client.ending = Ending::Now;
@@ -75,13 +92,14 @@ pub(crate) async fn answer(
     // Track before sending, as the keys may change right after they are read.
     track(&worker.state, &forwarded);
     let mut batch = Batch::new(worker, client, answered, until, &forwarded);
+    batch.outlet = outlet.map(|outlet| outlet as _);
     let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
     if forwarded.iter().all(|request| request.wave == 0) {
         batch.answer_wave(&mut forwarded, &places, flight).await;
     } else {
         places.sort_by_key(|place| forwarded[*place].wave);
         forwarded.sort_by_key(|request| request.wave);
-        Box::pin(batch.answer_stages(&mut forwarded, &places, send_early)).await;
+        Box::pin(batch.answer_stages(&mut forwarded, &places)).await;
         let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
         placed.sort_unstable_by_key(|(place, _)| *place);
         forwarded = placed.into_iter().map(|(_, request)| request).collect();
@@ -165,19 +183,17 @@ impl<'a> Batch<'a> {
             answered,
             until,
             queues: BTreeMap::new(),
+            outlet: None,
+            leading: 0,
             bytes: 0,
+            drained_bytes: 0,
             has_failed: false,
             has_unknown: false,
         }
     }
 
     /// Answers `requests` that are sorted by their waves, and have these `places`.
-    async fn answer_stages(
-        &mut self,
-        mut requests: &mut [Forwarded],
-        places: &[usize],
-        mut send_early: Option<SendEarly<'_>>,
-    ) {
+    async fn answer_stages(&mut self, mut requests: &mut [Forwarded], places: &[usize]) {
         while !requests.is_empty() {
             let place = places.len() - requests.len();
             if self.has_ended() {
@@ -189,7 +205,8 @@ impl<'a> Batch<'a> {
                 self.await_local_changes().await;
                 if self.answer_combined(&requests[..count], places).await {
                     requests = &mut requests[count..];
-                    self.reply_early(place + count, &mut send_early).await;
+                    self.leading = place + count;
+                    self.reply_early().await;
                     continue;
                 }
                 // The attempt may have shown that a script uses undeclared keys, so that fewer belong together.
@@ -205,8 +222,9 @@ impl<'a> Batch<'a> {
                 let has_transaction = stage.iter().any(|request| request.distributed.is_some());
                 self.answer_stage(stage, places).await;
                 places = &places[stage.len()..];
+                self.leading = self.answered.answers.len() - places.len();
                 if has_transaction {
-                    self.reply_early(self.answered.answers.len() - places.len(), &mut send_early).await;
+                    self.reply_early().await;
                 }
             }
         }
@@ -226,20 +244,39 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Sends the first `count` answers, as the rest may take many round trips. A queue's consumer could meanwhile finish a
+    /// Sends the leading answers, as the rest may take many round trips. A queue's consumer could meanwhile finish a
     /// job, and announce that to a producer that does not know the job's id yet.
-    async fn reply_early(&mut self, count: usize, send_early: &mut Option<SendEarly<'_>>) {
-        let Some(send) = send_early else { return };
-        if count == self.answered.answers.len() {
+    async fn reply_early(&mut self) {
+        let (count, began) = (self.leading, Instant::now());
+        if self.outlet.is_none() || count == self.answered.answers.len() {
             return;
         }
-        let began = Instant::now();
-        let is_sent = self.confirm_first(count).await && send(&mut self.answered.answers[..count]);
-        if !is_sent {
-            // The end of the batch deals with the cause.
-            *send_early = None;
-        }
+        let is_confirmed = self.confirm_first(count).await;
+        self.outlet.take_if(|outlet| !(is_confirmed && outlet.send(&mut self.answered.answers[..count])));
         *self.until += began.elapsed();
+    }
+
+    /// Waits until the client has got the leading answers, so that the next ones have room. The `later` requests have been sent.
+    async fn drain(&mut self, later: &[Forwarded]) {
+        // Their messages would wait for this client, and so would those of others for the same keys.
+        if later.iter().any(|request| request.caller.holds) {
+            return;
+        }
+        self.reply_early().await;
+        let Some(outlet) = &mut self.outlet else { return };
+        let (request, shared, began) = (&mut self.client.request, &self.client.shared, Instant::now());
+        request.account.hold(if limits::may_be_awaited(shared) { self.bytes } else { 0 });
+        shared.figures.held.store(request.account.held(), Relaxed);
+        let is_sent = poll_fn(|task| outlet.poll_sent(task)).await;
+        shared.figures.held.store(0, Relaxed);
+        *self.until += began.elapsed();
+        if is_sent {
+            request.account.hold(0);
+            request.relayed_bytes = 0;
+            self.drained_bytes += std::mem::take(&mut self.bytes);
+        } else {
+            self.outlet = None;
+        }
     }
 
     /// Waits for all that the first `count` answers and the replies before them depend on, and delivers their messages.
@@ -312,7 +349,7 @@ impl<'a> Batch<'a> {
         for ((place, request), outcome) in placed.into_iter().zip(outcomes) {
             self.note_changes(request.distributed.as_deref());
             let answer = if let Outcome::Answered(reply) = outcome {
-                crate::memory::set_aside(reply).into()
+                memory::set_aside(reply).into()
             } else {
                 self.worker.state.cluster.unknown.note(Cause::Undecided);
                 count_error(self.worker, request, super::UNKNOWN);
@@ -360,9 +397,16 @@ impl<'a> Batch<'a> {
                     None => self.await_answer(request, place, parts, sent).await,
                 };
                 numbers.note_answer(&answer);
+                let length = answer.len();
                 self.note_answer(request, place, answer);
+                self.leading += usize::from(place == self.leading);
                 if std::mem::take(&mut self.client.request.has_dropped_answer) {
-                    super::size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
+                    size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
+                    resender.expect_answers_of(length);
+                }
+                let is_in_order = self.leading == place + 1 && self.leading < self.answered.answers.len();
+                if self.outlet.is_some() && is_in_order && memory::fills_window(self.bytes) {
+                    Box::pin(self.drain(sent)).await;
                 }
                 if was_sent_alone && !sent.is_empty() {
                     let began = Instant::now();
@@ -444,7 +488,7 @@ impl<'a> Batch<'a> {
             count_error(self.worker, request, &answer);
         }
         // The answer is set aside, as a slow client may keep it in memory for long.
-        crate::memory::set_aside(answer).into()
+        memory::set_aside(answer).into()
     }
 
     /// Notes what a `distributed` request may change, if an earlier read may have to run again.
@@ -486,7 +530,7 @@ impl<'a> Batch<'a> {
         }
         // Restore the database that CLIENT LIST shows, which a script may have changed.
         client.select(client.db);
-        client.pipeline.note_sizes(self.bytes, forwarded.len());
+        client.pipeline.note_sizes(self.drained_bytes + self.bytes, forwarded.len());
         if self.has_failed {
             cut_off::let_go(&worker.state, client);
         }

@@ -70,7 +70,9 @@ pub(super) enum Sent {
     Alone,
     /// For the first time, with others that [may be repeated](may_repeat).
     InBatch,
-    /// With others, which cannot wait for memory: they have waited already, or would lose their order.
+    /// Again, with others that may be repeated. Their pipeline has waited for memory already.
+    Resent,
+    /// With others, which cannot wait for memory: they belong to one request, or would lose their order.
     InFixedBatch,
     /// Again and by itself.
     Retried,
@@ -105,13 +107,19 @@ pub(super) fn veto(part: &Part, sent: Sent) -> Option<Veto> {
             |bytes| drop_large_if(bytes, memory::is_used_up).or_else(|| refuse_read(bytes))
         }
         (Remedy::Repeat, Sent::InBatch) => |bytes| put_off(bytes).or_else(|| refuse_read(bytes)),
+        (Remedy::Repeat, Sent::Resent) => |bytes| {
+            let lacks_room = bytes > MAX_SHORT_BYTES && memory::is_crowded() || refuse_read(bytes).is_some();
+            lacks_room.then(|| dropped(bytes))
+        },
         (Remedy::Repeat | Remedy::Refuse, _) => refuse_read,
         // The answer takes as much memory in its record as here, so it is dropped only as a last resort.
         (Remedy::Recall, Sent::Alone) => |bytes| drop_large_if(bytes, memory::is_overdrawn),
         (Remedy::Recall, Sent::InBatch) => put_off,
-        (Remedy::Recall, Sent::InFixedBatch) => |bytes| refuse_write(bytes).map(|_| dropped(bytes)),
+        (Remedy::Recall, Sent::Resent | Sent::InFixedBatch) => {
+            |bytes| refuse_write(bytes).map(|_| dropped(bytes))
+        }
         // The answer cannot be got back, so it may use most of the memory reserve.
-        (Remedy::Impossible, Sent::InBatch | Sent::InFixedBatch) => refuse_write,
+        (Remedy::Impossible, Sent::InBatch | Sent::Resent | Sent::InFixedBatch) => refuse_write,
         (Remedy::Recall, Sent::Retried) | (Remedy::Impossible, Sent::Alone | Sent::Retried) => return None,
     })
 }

@@ -4,6 +4,7 @@ mod campaign;
 mod clients;
 mod crowds;
 mod followers;
+mod pipelines;
 mod process;
 mod replies;
 mod requests;

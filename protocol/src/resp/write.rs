@@ -405,6 +405,25 @@ impl Output {
         other.clear();
     }
 
+    /// Appends the unsent data of `other` that lies between two of its marks. Shared values stay shared.
+    pub fn copy_from(&mut self, other: &Output, range: std::ops::Range<Mark>) {
+        let mut at = range.start.buf.max(other.sent);
+        for nth in range.start.shared..range.end.shared {
+            let shared = &other.shared[nth];
+            self.raw(&other.buf[at..shared.at]);
+            at = shared.at;
+            let sent = if nth == 0 { other.shared_sent } else { 0 };
+            if sent == 0 || self.is_empty() {
+                self.shared_sent += sent;
+                self.shared_left += shared.data.len() - sent;
+                self.shared.push_back(Shared { at: self.buf.len(), data: Arc::clone(&shared.data) });
+            } else {
+                self.raw(&shared.data[sent..]);
+            }
+        }
+        self.raw(&other.buf[at..range.end.buf]);
+    }
+
     /// Inserts bytes at marks, which must be in ascending order and made since the last
     /// [`advance`](Self::advance).
     pub fn splice(&mut self, inserts: &[(Mark, impl AsRef<[u8]>)]) {

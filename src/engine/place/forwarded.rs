@@ -162,7 +162,9 @@ impl Pipeline {
         let mean = bytes / count.max(1);
         // The estimate falls gradually, and faster after a large batch, which is the better sample.
         let earlier = if count < 16 { self.answer_bytes / 2 } else { self.answer_bytes / 8 };
-        self.answer_bytes = mean.max(earlier).max(64);
+        // A small node has room for less than the usual batch.
+        let scale = if mean > 1 << 10 { MAX_ASKED_BYTES.div_ceil(crate::memory::window()) } else { 1 };
+        self.answer_bytes = (mean * scale).max(earlier).max(64);
         self.has_long_answers = mean >= LONG_ANSWER_BYTES;
     }
 

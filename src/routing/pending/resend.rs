@@ -16,6 +16,7 @@ use crate::engine::place::forwarded::{Form, Forwarded, Part, Parts, Target};
 use crate::engine::table::command::Merge;
 use crate::ordered::VecMap;
 use crate::routing::run::{self, Numbers, Run};
+use crate::routing::size::Sent;
 use crate::routing::{Asked, Asks, large, node_of, send, size};
 use crate::transport::data::{Refusal, open_link};
 use crate::worker::Worker;
@@ -36,6 +37,8 @@ pub(in crate::routing) struct Resender {
     numbers: Vec<Numbers>,
     /// How many requests or parts were unanswered when the last wave was sent.
     left: Option<usize>,
+    /// How many have room for their answers, if that is limited.
+    fitting: Option<usize>,
 }
 
 /// A part with its request.
@@ -78,7 +81,8 @@ impl Resender {
         split(worker, requests, count, asked, first);
         let followed = LazyCell::new(|| run::followed(&worker.state, requests));
         let is_followed = |nth: usize| followed.binary_search_by(|other| nth.cmp(other)).is_ok();
-        self.send(worker, client, &mut slots(requests, count), &mut asked[first..], &is_followed);
+        let sent = if size::may_repeat(&worker.state, requests) { Sent::Resent } else { Sent::InFixedBatch };
+        self.send(worker, client, &mut slots(requests, count), &mut asked[first..], &is_followed, sent);
     }
 
     /// Sends the first of these `parts` again, which follow the part in `previous` in its request.
@@ -94,12 +98,18 @@ impl Resender {
         for (slot, asked) in slots.clone().zip(&mut *asked) {
             slot.settle(worker, asked).await;
         }
-        self.send(worker, client, &mut slots, asked, &|_| false);
+        self.send(worker, client, &mut slots, asked, &|_| false, Sent::InFixedBatch);
+    }
+
+    /// Limits further waves, as an answer of so many `bytes` had to wait for memory.
+    pub(in crate::routing) fn expect_answers_of(&mut self, bytes: usize) {
+        self.fitting = Some(crate::memory::window() / bytes.max(1));
     }
 
     /// How many of those that are `left` the next wave may have.
     fn span(&mut self, left: usize) -> usize {
-        self.left.replace(left).map_or(left, |before| left.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)))
+        let most = self.fitting.map_or(left, |fitting| fitting.min(left));
+        self.left.replace(left).map_or(most, |before| most.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)))
     }
 
     /// Sends the parts in these settled `slots` under one map, and replaces what was `asked`.
@@ -110,6 +120,7 @@ impl Resender {
         slots: &mut dyn Iterator<Item = Slot<'a>>,
         asked: &mut [Option<Asked>],
         is_followed: &dyn Fn(usize) -> bool,
+        sent: Sent,
     ) {
         let cluster = &worker.state.cluster;
         let (map, began) = (cluster.local_map(), Instant::now());
@@ -138,15 +149,7 @@ impl Resender {
             if run.attempt.before == 0 {
                 run.version = map.version;
             }
-            match send(
-                worker,
-                sender,
-                slot.request,
-                slot.part,
-                run,
-                follows,
-                size::veto(slot.part, size::Sent::InFixedBatch),
-            ) {
+            match send(worker, sender, slot.request, slot.part, run, follows, size::veto(slot.part, sent)) {
                 Ok(sent) => *asked = Some(sent),
                 Err(_) => *link = None,
             }

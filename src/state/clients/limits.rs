@@ -84,6 +84,14 @@ pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes:
     }
 }
 
+/// Whether the unread replies of a connection count against the budget. Nobody may wait for one that cannot be closed.
+#[inline]
+pub(crate) fn may_be_awaited(client: &ClientShared) -> bool {
+    !client.has_flag(
+        client_flag::NO_EVICT | client_flag::FOLLOWER | client_flag::EMBEDDED | client_flag::INTERNAL,
+    )
+}
+
 /// Closes the clients that have stopped reading, for a request that waits for the memory of their replies.
 #[cold]
 pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {

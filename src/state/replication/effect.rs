@@ -28,7 +28,7 @@ use crate::store::value::Object;
 use serde::Serialize;
 
 /// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
-pub(crate) mod kind {
+pub mod kind {
     /// Run a command.
     pub const COMMAND: u8 = 0;
     /// Set a string in its usual encoding.
