@@ -1,9 +1,12 @@
 //! A connection's part in the memory budget: its unsent replies (`memory/account.rs`) and its unfinished input (`memory/upload.rs`).
 
 use super::Connection;
-use crate::process::uptime_ns;
+use crate::memory::{Line, Standing};
 use crate::state::clients::limits;
+use crate::worker::codec::Turn;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::task::Context;
 
 /// How much counts of what a request has only announced: the first step by which its buffer grows.
 const MAX_ANNOUNCED_BYTES: usize = 1 << 20;
@@ -36,7 +39,34 @@ impl Connection {
 
     /// Waits until more input may be read, or there is mail.
     pub(super) async fn await_upload(&self) {
-        let since_ns = Some(uptime_ns());
-        self.worker.await_memory(|| self.client.shared.has_mail() || self.upload.may_grow(since_ns)).await;
+        let is_over = |standing: &mut _| self.client.shared.has_mail() || self.upload.may_grow(standing);
+        self.worker.await_memory(Line::Upload, is_over).await;
+    }
+
+    /// Has its next request wait in `line`, and run once it gets its memory. Returns how that turn has ended.
+    pub(super) async fn await_memory(&mut self, line: Line) -> Turn {
+        let (worker, mut turn) = (Rc::clone(&self.worker), Turn::Reserved);
+        let is_over = |standing, task: &mut Context<'_>| loop {
+            // Its earlier replies may be what the first in line waits for.
+            let may_send = !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready();
+            if standing == Standing::Behind && !may_send && !self.client.shared.has_mail() {
+                return false;
+            }
+            self.client.request.standing = standing;
+            turn = self.turn();
+            let request = &mut self.client.request;
+            if turn != Turn::Reserved || request.standing != standing || request.line != Some(line) {
+                return true;
+            }
+            request.line = None;
+            if self.output.is_empty() || self.stream.poll_write_ready(task).is_pending() {
+                return false;
+            }
+        };
+        worker.stand_in(line, is_over).await;
+        if let standing @ Standing::First(..) = &mut self.client.request.standing {
+            *standing = Standing::Passed;
+        }
+        turn
     }
 }

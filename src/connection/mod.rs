@@ -37,7 +37,7 @@ pub(crate) use moving::Traveller;
 use crate::engine::client::job::BackgroundJob;
 use crate::engine::client::{Blocked, Caller, Client, Ending, Login};
 use crate::engine::run::blocking;
-use crate::memory;
+use crate::memory::{self, Standing};
 use crate::os;
 use crate::persistence;
 use crate::routing::flight::Flight;
@@ -283,7 +283,10 @@ impl Connection {
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }
-        if !connection.upload.may_grow(None) && connection.output.is_empty() && !connection.waits() {
+        if !connection.upload.may_grow(&mut Standing::Behind)
+            && connection.output.is_empty()
+            && !connection.waits()
+        {
             return Poll::Ready(Event::Crowded);
         }
         // Input that is set aside must not shorten the time of the request that waits.
@@ -344,11 +347,17 @@ impl Connection {
                 Turn::Reserved if self.client.request.fetches.are_awaited() => {
                     Box::pin(self.await_fetches()).await
                 }
+                Turn::Reserved if let Some(line) = self.client.request.line.take() => {
+                    turn = Box::pin(self.await_memory(line)).await;
+                    self.note_progress(turn);
+                    continue;
+                }
                 Turn::Reserved => {
                     self.client.request.horizon.get_or_insert_with(|| self.worker.state.cluster.horizon());
                     Box::pin(network::released(&self.worker.state)).await;
                 }
                 Turn::AwaitNodes => {
+                    self.client.request.standing = Standing::Behind;
                     // More input may arrive meanwhile.
                     self.client.request.horizon = None;
                     let after = self.after;
@@ -366,11 +375,12 @@ impl Connection {
                 Box::pin(self.line_up()).await;
             }
             turn = self.turn();
-            if self.released && !matches!(turn, Turn::Again | Turn::Reserved) {
-                self.has_gone_on();
-            }
+            self.note_progress(turn);
         }
         self.client.request.horizon = None;
+        if turn != Turn::OnStack {
+            self.client.request.standing = Standing::Behind;
+        }
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked
         {
@@ -430,6 +440,13 @@ impl Connection {
             Turn::Done | Turn::Again | Turn::Reserved | Turn::AwaitNodes => {}
         }
         End::Wait
+    }
+
+    /// Releases the pause's hold if this `turn` shows that the held request has run.
+    fn note_progress(&mut self, turn: Turn) {
+        if !matches!(turn, Turn::Again | Turn::Reserved) {
+            self.has_gone_on();
+        }
     }
 
     /// Ready with the most urgent event, which stays until it is acted on. An error of the socket shows once it is

@@ -9,12 +9,12 @@
 //!
 //! Invariant: an account of few bytes is empty, so that small requests write to nothing that workers share.
 
-use super::line::{Line, Verdict};
+use super::line::{self, Line, Standing, Verdict};
 use super::reserve::{USED_UP, note_pressure};
 use super::room::measure_before;
 use super::{ALWAYS_ALLOWED, Copies, For, SMALL_BYTES, bytes_aside, room};
 use crate::process::uptime_ns;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// Replies up to this length are in no account, and never wait.
@@ -27,9 +27,6 @@ static BOOKED: AtomicUsize = AtomicUsize::new(0);
 static HELD: AtomicUsize = AtomicUsize::new(0);
 /// What was held when a line was stuck, as by a slow reader. Others then run one at a time, instead of waiting for it.
 static TOLERATED: AtomicUsize = AtomicUsize::new(0);
-/// The requests that wait to book, and those that wait to hold.
-pub(super) static TO_BOOK: Line = Line::new();
-static TO_HOLD: Line = Line::new();
 
 /// The memory of a request or of other work, which counts until this is dropped.
 #[derive(Default)]
@@ -85,8 +82,8 @@ impl Account {
         bytes <= self.booked.max(SMALL_REPLY_BYTES / 2) || self.book(bytes - self.booked, most())
     }
 
-    /// Books `bytes` for a new request, which has first asked at `since_ns`.
-    pub(crate) fn book_in_turn(&mut self, bytes: usize, since_ns: u64) -> Verdict {
+    /// Books `bytes` for a new request, if it is its turn.
+    pub(crate) fn book_in_turn(&mut self, bytes: usize, standing: &mut Standing) -> Verdict {
         measure_before(bytes);
         let room = room(For::Work);
         if bytes > room.saturating_add(HELD.load(Relaxed)) {
@@ -96,17 +93,17 @@ impl Account {
             tolerate_if(is_stuck);
             if is_stuck { self.book(bytes, room) } else { self.book_within_budget(bytes) }
         };
-        TO_BOOK.ask(since_ns, uptime_ns(), book)
+        Line::Book.ask(standing, book)
     }
 
-    /// Holds the memory for replies of about `bytes`; false if the request, which has first asked at `since_ns`, has to wait.
+    /// Holds the memory for replies of about `bytes`; false if the request has to wait.
     /// Whether the replies fit at all shows when they are written.
-    pub(crate) fn expect_in_turn(&mut self, bytes: usize, since_ns: u64) -> bool {
+    pub(crate) fn expect_in_turn(&mut self, bytes: usize, standing: &mut Standing) -> bool {
         let may_begin = |is_stuck| {
             tolerate_if(is_stuck);
             HELD.load(Relaxed) <= most_held()
         };
-        let is_admitted = self.held > 0 || TO_HOLD.ask(since_ns, uptime_ns(), may_begin) == Verdict::Admitted;
+        let is_admitted = self.held > 0 || Line::Hold.ask(standing, may_begin) == Verdict::Admitted;
         if is_admitted {
             self.expect(bytes);
         }
@@ -117,7 +114,7 @@ impl Account {
     pub(crate) fn try_expect(&mut self, bytes: usize) -> bool {
         let is_covered = self.held >= Copies::Reply.of(bytes).min(budget());
         let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= most_held();
-        may_grow && self.expect_in_turn(bytes, uptime_ns())
+        may_grow && self.expect_in_turn(bytes, &mut Standing::Behind)
     }
 
     /// Holds the memory for replies of about `bytes`, whatever others have.
@@ -131,7 +128,7 @@ impl Account {
     pub(crate) fn hold(&mut self, bytes: usize) {
         let bytes = if bytes > SMALL_REPLY_BYTES { bytes } else { 0 };
         if bytes != self.held {
-            HELD.fetch_add(bytes.wrapping_sub(self.held), Relaxed);
+            HELD.fetch_add(bytes.wrapping_sub(self.held), SeqCst);
             self.held = bytes;
             review();
         }
@@ -145,7 +142,8 @@ impl Account {
     #[inline]
     pub(crate) fn settle(&mut self, unsent: usize) {
         if self.booked != 0 {
-            BOOKED.fetch_sub(std::mem::take(&mut self.booked), Relaxed);
+            BOOKED.fetch_sub(std::mem::take(&mut self.booked), SeqCst);
+            line::wake_first();
         }
         self.hold(unsent);
     }
@@ -206,7 +204,7 @@ fn tolerate_if(is_stuck: bool) {
     }
 }
 
-/// Notes whether replies have used up the budget, which also changes with the free memory.
+/// Notes whether replies have used up the budget, which also changes with the free memory, and has the first waiters ask again.
 #[inline(never)]
 pub(super) fn review() {
     let held = HELD.load(Relaxed);
@@ -214,6 +212,7 @@ pub(super) fn review() {
         TOLERATED.store(held, Relaxed);
     }
     note_pressure(USED_UP, held > budget());
+    line::wake_first();
 }
 
 /// Whether a link's queue of so many `unsent` bytes must shrink before more is added. No account covers it, but it drains

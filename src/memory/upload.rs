@@ -3,8 +3,8 @@
 //! Half a request can neither run nor give its memory back. So once such requests exceed the budget (`account.rs`), the node reads
 //! them one at a time, and TCP holds the other clients back. They have a sum of their own, as they go on to wait for accounts.
 
-use super::account::{SMALL_REPLY_BYTES, TO_BOOK, budget};
-use super::line::{Line, Verdict};
+use super::account::{SMALL_REPLY_BYTES, budget};
+use super::line::{self, Line, Standing, Verdict};
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
@@ -16,7 +16,6 @@ const LONGEST_TURN_NS: u64 = 2_000_000_000;
 
 static BYTES: AtomicUsize = AtomicUsize::new(0);
 static TURN: Mutex<Option<Turn>> = Mutex::new(None);
-static LINE: Line = Line::new();
 
 struct Turn {
     client: u64,
@@ -51,18 +50,21 @@ impl Upload {
         if bytes == 0 && before > budget() {
             TURN.lock().take_if(|turn| turn.client == self.client);
         }
+        if bytes == 0 {
+            line::wake_first();
+        }
     }
 
-    /// Whether more of it may be read now. It may have waited `since_ns`.
+    /// Whether more of it may be read now.
     #[inline]
-    pub(crate) fn may_grow(&self, since_ns: Option<u64>) -> bool {
+    pub(crate) fn may_grow(&self, standing: &mut Standing) -> bool {
         self.bytes == 0
             || BYTES.load(Relaxed).saturating_sub(self.bytes) <= budget()
-            || self.takes_turn(since_ns)
+            || self.takes_turn(standing)
     }
 
     #[cold]
-    fn takes_turn(&self, since_ns: Option<u64>) -> bool {
+    fn takes_turn(&self, standing: &mut Standing) -> bool {
         let (turn, now_ns) = (&mut *TURN.lock(), uptime_ns());
         turn.take_if(|turn| now_ns > turn.began_ns + LONGEST_TURN_NS);
         if let Some(turn) = turn.as_mut().filter(|turn| turn.client == self.client) {
@@ -70,9 +72,9 @@ impl Upload {
             return true;
         }
         // Complete requests would pile up if they were read faster than they can begin.
-        let is_free = turn.as_ref().is_none_or(|turn| now_ns > turn.read_ns + SILENCE_NS)
-            && !TO_BOOK.has_waiters(now_ns);
-        let is_next = LINE.ask(since_ns.unwrap_or(now_ns), now_ns, |_| is_free) == Verdict::Admitted;
+        let is_free =
+            turn.as_ref().is_none_or(|turn| now_ns > turn.read_ns + SILENCE_NS) && !Line::Book.has_waiters();
+        let is_next = Line::Upload.ask(standing, |_| is_free) == Verdict::Admitted;
         if is_next {
             *turn = Some(Turn { client: self.client, began_ns: now_ns, read_ns: now_ns });
         }

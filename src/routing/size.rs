@@ -11,8 +11,7 @@ use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::pops;
 use crate::engine::table::footprint::{part_changes, part_only_reads};
 use crate::engine::table::{self, command::Merge};
-use crate::memory::{self, Copies, For};
-use crate::process::uptime_ns;
+use crate::memory::{self, Copies, For, Line};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::transport::data::NO_ROOM;
@@ -158,10 +157,10 @@ impl PendingRequest<'_> {
         }
         let count = self.request.parts.len().max(1) * (1 + request.later_requests as usize);
         let bytes = memory::guess_replies(bytes, count);
-        let (began, since_ns) = (Instant::now(), uptime_ns());
-        self.worker
-            .await_memory(|| shared.has_given_up() || request.account.expect_in_turn(bytes, since_ns))
-            .await;
+        let began = Instant::now();
+        let is_over =
+            |standing: &mut _| shared.has_given_up() || request.account.expect_in_turn(bytes, standing);
+        self.worker.await_memory(Line::Hold, is_over).await;
         self.until += began.elapsed();
     }
 }

@@ -1,23 +1,35 @@
 //! Waits for the memory budget of requests (`memory/account.rs`).
 
 use super::Worker;
+use crate::memory::{Line, Standing};
 use crate::state::clients::limits;
+use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-/// How often a request asks for its memory.
-const INTERVAL: Duration = Duration::from_millis(2);
+use std::task::{Context, Poll};
 
 impl Worker {
-    /// Waits until a request `is_admitted` to the budget. It must hold no locks.
-    pub(crate) async fn await_memory(&self, mut is_admitted: impl FnMut() -> bool) {
-        let mut is_counted = false;
-        while !is_admitted() {
-            if !std::mem::replace(&mut is_counted, true) {
-                self.state.clients.memory_waits.count.fetch_add(1, Relaxed);
+    /// Waits in `line`, unless a request `is_admitted` at once. It must hold no locks.
+    pub(crate) async fn await_memory(&self, line: Line, mut is_admitted: impl FnMut(&mut Standing) -> bool) {
+        if !is_admitted(&mut Standing::Behind) {
+            self.stand_in(line, |mut standing, _| is_admitted(&mut standing)).await;
+        }
+    }
+
+    /// Joins `line`, and stays until the wait `is_over`. That is asked whenever the task is woken.
+    pub(crate) async fn stand_in(
+        &self,
+        line: Line,
+        mut is_over: impl FnMut(Standing, &mut Context<'_>) -> bool,
+    ) {
+        self.state.clients.memory_waits.count.fetch_add(1, Relaxed);
+        let ticket = line.join();
+        poll_fn(|task| {
+            if is_over(ticket.standing(task), task) {
+                return Poll::Ready(());
             }
             limits::close_stalled(&self.state, self.stats());
-            tokio::time::sleep(INTERVAL).await;
-        }
+            Poll::Pending
+        })
+        .await;
     }
 }

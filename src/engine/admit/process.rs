@@ -10,10 +10,9 @@ use crate::engine::table::command::{Command, Group, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::engine::{place, reply};
-use crate::memory::{self, For, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
+use crate::memory::{self, For, Line, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
 use crate::process::uptime_ns;
 use crate::state::State;
-use crate::state::clients::limits;
 use crate::store::prepared::MIN_LENT_BYTES;
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,13 +29,6 @@ const MAX_NAME_BYTES: usize = 4 << 10;
 /// How long an import waits for memory that it has been refused, in ns.
 const IMPORT_WAIT_NS: u64 = 10_000_000_000;
 
-/// The result of [`try_admit`] for a request that is not refused.
-enum Booking {
-    Granted,
-    /// It has to wait until other requests give memory back.
-    Wait,
-}
-
 /// Whether [`admit`] has to look at a request.
 #[inline(always)]
 pub(in crate::engine) fn is_concerned(args: Args) -> bool {
@@ -46,46 +38,40 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
-    // Drop a wait that ended long ago, as it belongs to an earlier request. A small request skips this function once
-    // memory is no longer short, and so never clears its wait.
-    let wait = context
-        .client
-        .request
-        .memory_wait_ns
-        .take()
-        .filter(|wait| uptime_ns() - wait.end < IMPORT_WAIT_NS / 4);
-    let is_new = wait.is_none();
-    let since_ns = wait.map(|wait| wait.start);
-    let is_import = context.client.is_importer() && !context.client.is_peer();
-    let is_overdue = since_ns.is_some_and(|since_ns| uptime_ns() - since_ns > IMPORT_WAIT_NS);
-    match try_admit(context, command, args, since_ns) {
-        Ok(Booking::Granted) => return Ok(()),
-        Ok(Booking::Wait) => limits::close_stalled(context.state, context.stats),
-        // An error would end the whole import, so it waits for a while instead.
-        Err(Stop::Refuse(_)) if is_import && !context.client.request.is_import_refused && !is_overdue => {}
-        Err(Stop::Refuse(error)) => {
-            context.client.request.is_import_refused = is_import;
-            return Err(error.into());
+    match try_admit(context, command, args) {
+        Ok(None) => {
+            context.client.request.import_wait_ns = None;
+            Ok(())
         }
-        Err(hold) => return Err(hold),
+        Ok(line) => {
+            context.client.request.line = line;
+            Err(Stop::Hold(Flow::Reserved))
+        }
+        Err(Stop::Refuse(_)) if holds_import(context) => Err(Stop::Hold(Flow::Reserved)),
+        Err(stop) => Err(stop),
     }
-    if is_new {
-        context.state.clients.memory_waits.count.fetch_add(1, Relaxed);
-    }
-    let now_ns = uptime_ns();
-    context.client.request.memory_wait_ns = Some(since_ns.unwrap_or(now_ns)..now_ns);
-    Err(Stop::Hold(Flow::Reserved))
 }
 
-/// Checks the memory for a request, and books it if the request is large. `since_ns` is when it began to wait, if it
-/// has.
-fn try_admit(
-    context: &mut RequestContext,
-    command: &Command,
-    args: Args,
-    since_ns: Option<u64>,
-) -> Result<Booking, Stop> {
-    let since_ns = || since_ns.unwrap_or_else(uptime_ns);
+/// Whether a request that gets no memory is an import's, and waits for a while. An error would end the whole import.
+fn holds_import(context: &mut RequestContext) -> bool {
+    if !context.client.is_importer() || context.client.is_peer() {
+        return false;
+    }
+    let (request, now_ns) = (&mut context.client.request, uptime_ns());
+    // A wait that ended long ago belongs to an earlier request.
+    let wait = request.import_wait_ns.take().filter(|wait| now_ns - wait.end < IMPORT_WAIT_NS / 4);
+    let since_ns = wait.as_ref().map_or(now_ns, |wait| wait.start);
+    request.is_import_refused |= now_ns - since_ns > IMPORT_WAIT_NS;
+    if request.is_import_refused {
+        return false;
+    }
+    context.state.clients.memory_waits.count.fetch_add(wait.is_none().into(), Relaxed);
+    request.import_wait_ns = Some(since_ns..now_ns);
+    true
+}
+
+/// Checks the memory for a request, and books it if the request is large. Returns the line in which it has to wait, if any.
+fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<Option<Line>, Stop> {
     let (state, client) = (context.state, &*context.client);
     if memory::is_short() {
         // The changes of a pipeline may themselves be what fills the memory, until the replicas and the log have them.
@@ -104,10 +90,11 @@ fn try_admit(
         }
         // Only wait for a turn, and book nothing. The reply is booked once it is written, unless the socket takes it at
         // once.
-        if may_reply_much(context, command, args)
-            && !context.client.request.account.expect_in_turn(0, since_ns())
-        {
-            return Ok(Booking::Wait);
+        if may_reply_much(context, command, args) {
+            let request = &mut context.client.request;
+            if !request.account.expect_in_turn(0, &mut request.standing) {
+                return Ok(Some(Line::Hold));
+            }
         }
     }
     let client = &*context.client;
@@ -116,7 +103,7 @@ fn try_admit(
     // A request in slices books only for its first slice. If each slice did, it would end up waiting for its own
     // memory.
     if bytes <= SMALL_BYTES || client.request.progress.is_some() {
-        return Ok(Booking::Granted);
+        return Ok(None);
     }
     let mut cost: usize =
         commands(client, command, args).map(|(command, args)| cost(state, command, args)).sum();
@@ -133,11 +120,12 @@ fn try_admit(
     }
     if !is_own {
         let fits = memory::fits(For::Work, cost);
-        return if fits { Ok(Booking::Granted) } else { Err(error::TAKES_TOO_MUCH.into()) };
+        return if fits { Ok(None) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
-    match context.client.request.account.book_in_turn(cost, since_ns()) {
-        Verdict::Admitted => Ok(Booking::Granted),
-        Verdict::Wait => Ok(Booking::Wait),
+    let request = &mut context.client.request;
+    match request.account.book_in_turn(cost, &mut request.standing) {
+        Verdict::Admitted => Ok(None),
+        Verdict::Wait => Ok(Some(Line::Book)),
         Verdict::Never => Err(error::TAKES_TOO_MUCH.into()),
     }
 }

@@ -50,8 +50,11 @@ pub struct InFlight {
     pub(crate) later_requests: u32,
     /// Whether that request has been sent again for lack of memory.
     pub(crate) has_dropped_answer: bool,
-    /// The times of its first and its latest failed attempt to get memory.
-    pub(crate) memory_wait_ns: Option<std::ops::Range<u64>>,
+    /// The line in which it has to wait for memory, and where it stands while its connection calls it.
+    pub(crate) line: Option<crate::memory::Line>,
+    pub(crate) standing: crate::memory::Standing,
+    /// The times at which a request of an import was first and last refused memory.
+    pub(crate) import_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether a request of an import has been refused for lack of memory. The importer sees that only at the end of
     /// its batch, so the remaining requests are refused without waiting again.
     pub(crate) is_import_refused: bool,

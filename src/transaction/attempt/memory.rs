@@ -5,8 +5,7 @@
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{ALWAYS_ALLOWED, Account, Copies, SMALL_REPLY_BYTES, Verdict, fits, guess_replies};
-use crate::process::uptime_ns;
+use crate::memory::{ALWAYS_ALLOWED, Account, Copies, Line, SMALL_REPLY_BYTES, Verdict, fits, guess_replies};
 use crate::state::transaction::{Answer, End, Output};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
 use shoal_protocol::resp;
@@ -26,8 +25,6 @@ pub(in crate::transaction) struct Memory {
     covered: usize,
     /// Whether the present attempt has dropped results.
     has_dropped: bool,
-    /// When the request first had to wait.
-    since_ns: Option<u64>,
 }
 
 impl Memory {
@@ -82,13 +79,14 @@ impl Origin {
         self.memory.borrow_mut().release(connection);
         let account = &mut connection.request.account;
         let shared = &connection.shared;
-        let since_ns = uptime_ns();
         let bytes = account.make_way();
         self.net.sleep(delay).await;
         if bytes > 0 {
             // If the memory never comes, the next attempt is refused for lack of it.
-            let is_over = || shared.has_given_up() || account.book_in_turn(bytes, since_ns) != Verdict::Wait;
-            self.net.worker().await_memory(is_over).await;
+            let is_over = |standing: &mut _| {
+                shared.has_given_up() || account.book_in_turn(bytes, standing) != Verdict::Wait
+            };
+            self.net.worker().await_memory(Line::Book, is_over).await;
         }
     }
 
@@ -100,11 +98,11 @@ impl Origin {
         if has_dropped {
             // The attempt may have seen only a part of its results.
             let bytes = memory.expected().saturating_mul(2);
-            let since_ns = *memory.since_ns.get_or_insert_with(uptime_ns);
             memory.release(connection);
-            let is_over =
-                || connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, since_ns);
-            Box::pin(self.net.worker().await_memory(is_over)).await;
+            let is_over = |standing: &mut _| {
+                connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, standing)
+            };
+            Box::pin(self.net.worker().await_memory(Line::Hold, is_over)).await;
         }
         memory.received = 0;
         self.memory.replace(memory);
