@@ -12,6 +12,7 @@ use crate::state::clients::client_flag;
 use crate::state::export::standby;
 use crate::state::export::{Dialect, Feed, Phase, Status};
 use crate::worker::codec::Turn;
+use futures_util::future::join_all;
 use shoal_protocol::resp::replication::StreamParser;
 use shoal_protocol::resp::{Args, parse_u64};
 use std::convert::Infallible;
@@ -169,7 +170,7 @@ impl Connection {
             .iter()
             .map(|feed| feed.until(move |status| status.as_of_ns >= now_ns || status.phase != Phase::Online));
         // The request shows which feeds are behind.
-        let _ = timeout(CATCH_UP_TIMEOUT, crate::transaction::join_all(current)).await;
+        let _ = timeout(CATCH_UP_TIMEOUT, join_all(current)).await;
         if self.client.request.blocked.as_ref().is_some_and(|blocked| blocked.waiter.cancel()) {
             self.client.has_awaited_feeds = true;
             blocking::ask_again(state, &mut self.client);

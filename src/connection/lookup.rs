@@ -1,8 +1,8 @@
 //! Looks up host names for a command while its connection is blocked, so that a slow name server holds up no other client.
 
 use crate::engine::client::job::{Lookup, Resolved};
-use crate::transaction::join_all;
 use crate::worker::Worker;
+use futures_util::future::join_all;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::lookup_host;

@@ -10,7 +10,8 @@ use super::{describe, edit, home, may_move, measure, measure_once};
 use crate::cluster::regions::{Region, Regions};
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet, Requests};
 use crate::state::transaction::{Answer, Ask};
-use crate::transaction::{Net, ask, ask_any_member, join_all, within};
+use crate::transaction::{Net, ask, ask_any_member, within};
+use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

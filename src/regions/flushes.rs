@@ -8,7 +8,8 @@ use super::{RETRY_DELAY, propose};
 use crate::cluster::regions::Regions;
 use crate::ordered::VecSet;
 use crate::state::transaction::Ask;
-use crate::transaction::{Net, ask, join_all, within};
+use crate::transaction::{Net, ask, within};
+use futures_util::future::join_all;
 use std::time::Duration;
 
 /// How long flushes wait for a step, and a step for flushes.

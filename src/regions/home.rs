@@ -9,7 +9,8 @@ use crate::state::cluster::load::Load;
 use crate::state::keyspace::partition::Unsharded;
 use crate::state::transaction::regions::Space;
 use crate::state::transaction::{Answer, Ask};
-use crate::transaction::{Net, ask, join_all};
+use crate::transaction::{Net, ask};
+use futures_util::future::join_all;
 
 /// The preferred node loses its preference once it has this many more regions than some other node.
 const MAX_EXTRA_REGIONS: usize = 4;

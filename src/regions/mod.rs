@@ -19,7 +19,8 @@ use crate::state::keyspace::resharding::UNSERVED;
 use crate::state::regions::{Listed, RegionRequest};
 use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
-use crate::transaction::{Net, ask, join_all, within};
+use crate::transaction::{Net, ask, within};
+use futures_util::future::join_all;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -6,10 +6,11 @@
 //!
 //! Each worker handles its own transactions, so that memory is freed by the thread that has allocated it.
 
-use super::{Net, ask, join_all, outcome};
+use super::{Net, ask, outcome};
 use crate::process::until_due_at;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Ask, TransactionId};
+use futures_util::future::join_all;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -148,18 +148,3 @@ pub(crate) async fn within<T>(net: &Net, limit: Duration, work: impl Future<Outp
     })
     .await
 }
-
-/// Runs `futures` concurrently, and returns their results in order.
-pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut futures: Vec<_> = futures.map(|work| (Box::pin(work), None)).collect();
-    poll_fn(|task| {
-        for (work, result) in futures.iter_mut().filter(|(_, result)| result.is_none()) {
-            if let Poll::Ready(ready) = work.as_mut().poll(task) {
-                *result = Some(ready);
-            }
-        }
-        if futures.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    futures.into_iter().filter_map(|(_, result)| result).collect()
-}

@@ -11,14 +11,13 @@
 //! A silent node that has no copy of an ordered transaction's keys delays it by `BYSTANDER_DELAY` and at least a round
 //! trip. The transaction waits for that node's failover only if an earlier one in its partitions needs the node.
 
-use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask, join_all};
+use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask};
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, Ballot, Place, Record, Status, TransactionId};
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use futures_util::future::{Either, join_all, select};
+use std::pin::pin;
 use std::time::Duration;
 
 /// How long to wait for a *bystander*, a primary that takes no part in a transaction, after the participants have
@@ -132,9 +131,9 @@ pub(super) async fn raise(
     let mut ask_bystanders =
         pin!(join_all(bystanders.into_iter().map(|node| raise_at(node, PartitionSet::default()))));
     let mut ask_participants = pin!(join_all(shares.iter().map(|(node, share)| raise_at(*node, *share))));
-    let (answers, from_bystanders) = match race(ask_participants.as_mut(), ask_bystanders.as_mut()).await {
-        Winner::First(answers) => (answers, None),
-        Winner::Second(from_bystanders) => (ask_participants.await, Some(from_bystanders)),
+    let (answers, from_bystanders) = match select(ask_participants.as_mut(), ask_bystanders.as_mut()).await {
+        Either::Left((answers, _)) => (answers, None),
+        Either::Right((from_bystanders, _)) => (ask_participants.await, Some(from_bystanders)),
     };
     if !all_raised(&answers) {
         return None;
@@ -145,30 +144,12 @@ pub(super) async fn raise(
     });
     let is_raised = match from_bystanders {
         Some(from_bystanders) => all_raised(&from_bystanders) || without_bystanders.await,
-        None => match race(ask_bystanders.as_mut(), without_bystanders.as_mut()).await {
-            Winner::First(from_bystanders) => all_raised(&from_bystanders) || without_bystanders.await,
-            Winner::Second(is_raised) => is_raised || all_raised(&ask_bystanders.await),
+        None => match select(ask_bystanders.as_mut(), without_bystanders.as_mut()).await {
+            Either::Left((from_bystanders, _)) => all_raised(&from_bystanders) || without_bystanders.await,
+            Either::Right((is_raised, _)) => is_raised || all_raised(&ask_bystanders.await),
         },
     };
     is_raised.then(|| statuses_in(answers).collect())
-}
-
-/// The result of the future that has won a [`race`].
-enum Winner<A, B> {
-    First(A),
-    Second(B),
-}
-
-/// Waits until either future is ready, preferring the first. The other one can still be awaited afterwards.
-async fn race<A: Future, B: Future>(
-    mut one: Pin<&mut A>,
-    mut other: Pin<&mut B>,
-) -> Winner<A::Output, B::Output> {
-    poll_fn(|task| match one.as_mut().poll(task) {
-        Poll::Ready(result) => Poll::Ready(Winner::First(result)),
-        Poll::Pending => other.as_mut().poll(task).map(Winner::Second),
-    })
-    .await
 }
 
 /// Raises only the horizons that must reach `place` before a transaction runs in these `partitions`: theirs, those of

@@ -10,7 +10,7 @@ use crate::state::skipped::Skipped;
 use crate::state::unix_ms;
 use crate::store::rdb::file::{Item, Parcel, tombstones};
 use crate::text::error_code::ErrorCode;
-use crate::transaction::join_all;
+use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use shoal_protocol::resp::Reply;
 use std::cell::RefCell;

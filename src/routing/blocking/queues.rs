@@ -7,7 +7,8 @@
 use crate::cluster::metadata::NodeId;
 use crate::ordered::VecSet;
 use crate::state::transaction::{Answer, Ask, Awaited, Question, Queued, Queueing, WaitId};
-use crate::transaction::{Net, Task, join_all, participant};
+use crate::transaction::{Net, Task, participant};
+use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;

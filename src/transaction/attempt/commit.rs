@@ -12,9 +12,8 @@ use crate::state::cluster::gateways::FORGET_NS;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
-use crate::transaction::{
-    ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, forgetting, join_all, within,
-};
+use crate::transaction::{ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, forgetting, within};
+use futures_util::future::join_all;
 use std::rc::Rc;
 use tokio::sync::oneshot;
 

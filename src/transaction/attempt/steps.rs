@@ -10,8 +10,9 @@ use crate::cluster::metadata::NodeId;
 use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
-use crate::transaction::{ask, join_all};
+use crate::transaction::ask;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use smallvec::SmallVec;
 
 /// How long a step waits if a deadlock is unlikely, in ns.

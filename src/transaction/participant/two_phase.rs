@@ -7,7 +7,8 @@ use super::{Response, enter, finish, leads, serves};
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::replication::{Haste, effect};
 use crate::state::transaction::{Answer, Ask, Claim, Decision, Prepared, Stage, Terms, TransactionId};
-use crate::transaction::{Net, ask_primary, join_all, outcome};
+use crate::transaction::{Net, ask_primary, outcome};
+use futures_util::future::join_all;
 
 /// Minimum time for which a decision is kept, in ns.
 const KEEP_DECISION_NS: u64 = 20_000_000_000;

@@ -2,7 +2,8 @@
 
 use crate::state::transaction::{Answer, Ask};
 use crate::state::warm::switch::{DRAIN_INTERVAL, DRAIN_TIMEOUT, Lag};
-use crate::transaction::{Net, ask, join_all, within};
+use crate::transaction::{Net, ask, within};
+use futures_util::future::join_all;
 use std::time::Duration;
 
 /// Holds back the writes to the set `dbs` until their servers have everything, and then until the change that the caller makes.
