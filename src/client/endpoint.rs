@@ -1,6 +1,7 @@
 //! Where a server is and how to log in, and the URLs that say so.
 
 use crate::tls::TlsConnector;
+use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,25 +91,12 @@ impl Url {
         let db = (!db.is_empty()).then(|| db.parse().map_err(|_| "the database is not a number"));
         Ok(Url {
             address: address.filter(|address| !address.host.is_empty()).ok_or("expected host:port")?,
-            user: unescape(user)?,
-            password: (!password.is_empty()).then(|| unescape(password)).transpose()?,
+            user: percent_decode_str(user).collect(),
+            password: (!password.is_empty()).then(|| percent_decode_str(password).collect()),
             is_tls,
             db: db.transpose()?,
         })
     }
-}
-
-/// Replaces each `%` and the two hexadecimal digits after it by that byte.
-fn unescape(text: &str) -> Result<Vec<u8>, &'static str> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(byte.ok_or("a % in the user or password must be written as %25")?);
-        bytes.extend_from_slice(&part.as_bytes()[2..]);
-    }
-    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -126,8 +114,9 @@ mod tests {
         assert_eq!(parsed("h:1").unwrap(), "h:1   false None");
         assert_eq!(parsed("redis://[::1]/").unwrap(), "[::1]:6379   false None");
         assert_eq!(parsed("redis://pw@h").unwrap(), "h:6379  pw false None");
+        assert_eq!(parsed("redis://:5%z%25@h").unwrap(), "h:6379  5%z% false None");
         assert_eq!(parsed("rediss://me:a%2f@:/b@h:7/3").unwrap(), "h:7 me a/@:/b true Some(3)");
-        for wrong in ["", "http://h", "h:port", "h:70000", "h:1/x", "redis://:%zz@h", ":1"] {
+        for wrong in ["", "http://h", "h:port", "h:70000", "h:1/x", ":1"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
     }

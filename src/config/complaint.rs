@@ -8,6 +8,7 @@ use super::file::is_directive;
 use super::table::Id;
 use crate::error::{BadDirective, Error, Place};
 use crate::text::words::quote;
+use strsim::levenshtein;
 
 const HIDDEN: &str = "<hidden>";
 
@@ -100,27 +101,12 @@ pub(super) fn closest(name: &str) -> Option<Id> {
     let most = (name.len() / 2).min(3);
     let to = |id: Id| {
         let row = id.row();
-        let alias = if row.has_alias() { distance(name, row.alias) } else { usize::MAX };
-        distance(name, row.name).min(alias)
+        let alias = if row.has_alias() { levenshtein(name, row.alias) } else { usize::MAX };
+        levenshtein(name, row.name).min(alias)
     };
     Id::all()
         .map(|id| (to(id), id))
         .min_by_key(|(slips, _)| *slips)
         .filter(|(slips, _)| *slips <= most)
         .map(|(_, id)| id)
-}
-
-/// The edit distance of two names: the number of letters to insert, remove or replace.
-fn distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }

@@ -8,6 +8,7 @@ use super::selector::{Access, Denied, RULE_BYTES, Request, Selector};
 use crate::text::number::hex_digits;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
+use subtle::ConstantTimeEq;
 
 /// A user's rules.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -150,8 +151,8 @@ impl Rules {
             return self.enabled;
         }
         let given = digest(password);
-        let differs = |known: &str| known.bytes().zip(given.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
-        self.passwords.iter().fold(false, |admitted, known| admitted | (differs(known) == 0))
+        let is_given = |known: &str| bool::from(known.as_bytes().ct_eq(given.as_bytes()));
+        self.passwords.iter().fold(false, |admitted, known| admitted | is_given(known))
     }
 
     /// Whether connections that have not logged in can be this user, if it is the default user.

@@ -8,6 +8,7 @@ use crate::error::Error;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 /// The logins in effect.
 #[derive(Default)]
@@ -31,9 +32,10 @@ impl Logins {
 
     /// Whether `user` is listed with this password.
     pub fn know(&self, user: &[u8], password: &[u8]) -> bool {
-        let login = Login { user: user.into(), password: Sha256::digest(password).into() };
+        let digest = Sha256::digest(password);
+        let is_given = |login: &Login| *login.user == *user && login.password.ct_eq(&digest).into();
         let (own, inherited) = (self.own.read(), self.inherited.read());
-        own.0.as_ref().or(inherited.0.as_ref()).is_some_and(|known| known.contains(&login))
+        own.0.as_ref().or(inherited.0.as_ref()).is_some_and(|known| known.iter().any(is_given))
     }
 
     /// Replaces the logins of this node's file.
