@@ -1,53 +1,10 @@
 //! Where a server is and how to log in, and the URLs that say so.
 
+use crate::text::address::{Address, DEFAULT_PORT};
 use crate::tls::TlsConnector;
 use percent_encoding::percent_decode_str;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The port of a URL that names none.
-const DEFAULT_PORT: u16 = 6379;
-
-/// A host and a port.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Address {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-}
-
-impl Address {
-    /// Parses `host:port`. The host may be empty, and an IPv6 address needs no brackets, as in the replies of a cluster.
-    pub(crate) fn parse(text: &str) -> Option<Address> {
-        let (host, port) = text.rsplit_once(':')?;
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && !b"@/".contains(&byte));
-        Some(Address { host: is_plain.then(|| host.into())?, port: port.parse().ok()? })
-    }
-
-    /// Whether the host is the path of a Unix socket.
-    pub(crate) fn is_socket(&self) -> bool {
-        self.port == 0 && self.host.starts_with('/')
-    }
-
-    /// This address as the server at `teller` means it: without a host, that is its own.
-    pub(crate) fn told_by(self, teller: &Address) -> Address {
-        if self.host.is_empty() { Address { host: teller.host.clone(), ..self } } else { self }
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Address { host, port } = self;
-        if self.is_socket() {
-            f.write_str(host)
-        } else if host.contains(':') {
-            write!(f, "[{host}]:{port}")
-        } else {
-            write!(f, "{host}:{port}")
-        }
-    }
-}
 
 /// What it takes to connect to a server. It has no `Debug`, as it holds a password.
 #[derive(Clone)]
@@ -85,9 +42,7 @@ impl Url {
         // As for redis-cli, a single word is the password.
         let (user, password) = login.split_once(':').unwrap_or(("", login));
         let (place, db) = rest.split_once('/').unwrap_or((rest, ""));
-        let has_port = place.contains(':') && !place.ends_with(']');
-        let address =
-            Address::parse(&if has_port { place.into() } else { format!("{place}:{DEFAULT_PORT}") });
+        let address = Address::parse(place).or_else(|| Address::parse_or(place, DEFAULT_PORT));
         let db = (!db.is_empty()).then(|| db.parse().map_err(|_| "the database is not a number"));
         Ok(Url {
             address: address.filter(|address| !address.host.is_empty()).ok_or("expected host:port")?,

@@ -17,7 +17,8 @@ pub(crate) mod redirection;
 pub(crate) mod role;
 pub(crate) mod topology;
 
-pub(crate) use endpoint::{Address, Endpoint, Url};
+pub(crate) use crate::text::address::Address;
+pub(crate) use endpoint::{Endpoint, Url};
 
 use crate::config::to_path;
 use crate::memory::{self, Copies};

@@ -7,6 +7,7 @@
 
 use super::metadata::{Member, Metadata, NodeId};
 use crate::ordered::VecSet;
+use crate::text::address::{Address, DEFAULT_PORT};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
@@ -148,17 +149,15 @@ pub fn address_of(map: &Metadata, node: NodeId) -> Option<String> {
 /// may be wrong.
 pub fn named(seed: &str) -> Option<String> {
     if let Some((client, cluster_port)) = seed.split_once('@') {
-        let host = client.rsplit_once(':').map_or(client, |(host, _)| host);
-        return Some(format!("{host}:{cluster_port}"));
+        return Some(format!("{}:{cluster_port}", Address::host_of(client)));
     }
-    let Some((host, port)) = seed.rsplit_once(':') else { return Some(format!("{seed}:16379")) };
-    let port = port.parse::<u16>().ok()?.checked_add(10000)?;
-    Some(format!("{host}:{port}"))
+    let Address { host, port } = Address::parse(seed).or_else(|| Address::parse_or(seed, DEFAULT_PORT))?;
+    Some(format!("{host}:{}", port.checked_add(10000)?))
 }
 
 /// The cluster address of the member that `seed` names, according to its answer to CLUSTER NODES.
 pub fn told(seed: &str, nodes: &str) -> Option<String> {
-    let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
+    let host = Address::host_of(seed);
     let me =
         nodes.lines().find(|line| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself")))?;
     let (_, port) = me.split(' ').nth(1)?.split_once('@')?;
@@ -238,6 +237,7 @@ mod tests {
     fn a_seed_names_where_it_listens_for_others() {
         assert_eq!(named("a:7000").as_deref(), Some("a:17000"));
         assert_eq!(named("a:7000@7500").as_deref(), Some("a:7500"));
+        assert_eq!(named("[::1]:7000").as_deref(), Some("::1:17000"), "as the map has it");
         assert_eq!(named("a").as_deref(), Some("a:16379"));
         assert_eq!((named("a:60000"), named("a:x")), (None, None));
         let nodes = "f00 10.0.0.1:1@2 master - 0 0 1 connected\nba5 10.0.0.2:7000@7501,name myself,master - 0 0 1 connected 0-5\n";

@@ -12,6 +12,7 @@ use super::upstream::{self, Overrides};
 use super::{Config, file, id};
 use crate::error::{Error, Place};
 use crate::ordered::ColdSort;
+use crate::text::address::Address;
 use std::path::{Path, PathBuf};
 use yaml::{Complaint, Entry, Settings, Value};
 
@@ -150,13 +151,10 @@ impl Listen {
                 text.rsplit_once(' ').map_or((text, None), |(path, mode)| (path, Some(mode.into())));
             return Ok(Listen::Socket { path: path.trim_end().into(), mode });
         }
-        let (host, port) = text.rsplit_once(':').unwrap_or_default();
-        let port = port.parse().ok().filter(|port| *port > 0 && !host.is_empty());
-        let host = if host == "localhost" { "127.0.0.1" } else { host.trim_matches(['[', ']']) };
-        Ok(Listen::Port {
-            host: host.into(),
-            port: port.ok_or("it must be host:port, or the absolute path of a socket")?,
-        })
+        let (host, port) = Address::split(text)
+            .filter(|(host, port)| !host.is_empty() && *port > 0)
+            .ok_or("it must be host:port, or the absolute path of a socket")?;
+        Ok(Listen::Port { host: if host == "localhost" { "127.0.0.1" } else { host }.into(), port })
     }
 
     fn host(&self) -> Option<&str> {

@@ -9,6 +9,7 @@ use super::passwords::{HIDDEN, LOGINS};
 use super::table::Id;
 use super::{Config, id, to_bytes, value};
 use crate::ordered::ColdSort;
+use crate::text::address::Address;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -131,14 +132,7 @@ impl Server {
 
     /// `host:port`, or the path of a socket.
     pub(crate) fn address(&self) -> String {
-        let Server { host, port, .. } = self;
-        if self.is_socket() {
-            host.clone()
-        } else if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        }
+        Address { host: self.host.clone(), port: self.port }.to_string()
     }
 }
 

@@ -14,6 +14,7 @@ use super::cache::Caches;
 use super::encoding::{to_bytes, to_path, to_text};
 use super::notify;
 use super::table::{Kind, Row};
+use crate::text::address::Address;
 use crate::text::number::{parse_f64, parse_i64, parse_memory, parse_yes_no};
 
 /// A stored value.
@@ -347,7 +348,7 @@ pub(super) fn peers(words: &[&str]) -> Result<String, &'static str> {
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
     let fits = |word: &&str| {
         let (client, cluster_port) = word.split_once('@').map_or((*word, None), |(c, p)| (c, Some(p)));
-        let is_client = client.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port));
+        let is_client = Address::split(client).is_some_and(|(host, port)| is_host(host) && port > 0);
         is_client && cluster_port.is_none_or(is_port)
     };
     let mut members = Vec::new();

@@ -3,7 +3,6 @@
 use super::Connection;
 use super::socket::Stream;
 use crate::config::id;
-use crate::engine::client::client_filter::ip_of;
 use crate::engine::parse::is;
 use crate::engine::run::blocking;
 use crate::export;
@@ -11,6 +10,7 @@ use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::export::standby;
 use crate::state::export::{Dialect, Feed, Phase, Status};
+use crate::text::address::Address;
 use crate::worker::codec::Turn;
 use futures_util::future::join_all;
 use shoal_protocol::resp::replication::StreamParser;
@@ -42,7 +42,7 @@ impl Connection {
         blocking::cancel(&state, &mut self.client);
         self.client.shared.set_flag(client_flag::FOLLOWER, true);
         let greeting = self.client.greeting.take().unwrap_or_default();
-        let host = greeting.host.as_deref().unwrap_or(ip_of(&self.client.shared.addr)).to_string();
+        let host = greeting.host.as_deref().unwrap_or(Address::host_of(&self.client.shared.addr)).to_string();
         let new = Feed::new(host, greeting.port.unwrap_or(0), greeting.dialect, client, &state.config);
         let resumed = has.and_then(|(id, offset)| {
             let feed = export::resume(&state, &new, client, (&id, offset));

@@ -1,5 +1,6 @@
-//! Text formats used by all layers: numbers, glob patterns, quoted words, the codes of errors.
+//! Text formats used by all layers: numbers, addresses, glob patterns, quoted words, the codes of errors.
 
+pub(crate) mod address;
 pub(crate) mod error_code;
 mod float;
 pub mod glob;

@@ -79,8 +79,7 @@ fn of_cluster(teller: &Address, nodes: Reply, slots: &Reply) -> Result<View, Str
     for shard in &mut shards {
         let replicas = shard.replicas.iter_mut().map(|(id, address)| (&*id, address));
         for (id, address) in replicas.chain([(&shard.id, &mut shard.address)]) {
-            let preferred =
-                hosts.get(&**id).and_then(|host| Address::parse(&format!("{host}:{}", address.port)));
+            let preferred = hosts.get(&**id).and_then(|host| Address::new(host, address.port));
             preferred.into_iter().for_each(|preferred| *address = preferred);
         }
         shard.replicas.cold_sort();

@@ -53,5 +53,5 @@ async fn ask(pool: &Rc<Pool>, servers: &[usize]) -> Vec<Info> {
 /// The address in `ip=...,port=...,...`.
 fn listed_address(value: &str) -> Option<Address> {
     let (host, rest) = value.strip_prefix("ip=")?.split_once(",port=")?;
-    Address::parse(&format!("{host}:{}", rest.split(',').next()?))
+    Address::new(host, rest.split(',').next()?.parse().ok()?)
 }

@@ -3,6 +3,7 @@
 use super::{Answer, Parameters, shown};
 use crate::admin::session::{CLIENT_NAME, Failure, Session, bytes};
 use crate::ordered::ColdSort;
+use crate::text::address::Address;
 use axum::extract::Query;
 use axum::{Extension, Json};
 use serde::Deserialize;
@@ -105,7 +106,7 @@ fn summarize(lists: &[(String, Reply)], selection: &Selection) -> Value {
 fn largest_groups(lines: &[Line]) -> Value {
     let mut counts = BTreeMap::<[&str; 3], usize>::new();
     for line in lines {
-        let host = line.field("addr").rsplit_once(':').map_or("", |(host, _)| host);
+        let host = Address::host_of(line.field("addr"));
         *counts.entry([host, line.field("user"), line.field("lib-name")]).or_default() += 1;
     }
     let mut groups = Vec::from_iter(counts);

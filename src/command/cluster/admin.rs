@@ -8,7 +8,7 @@
 //! Partitions placed manually by MOVE and FAILOVER stay there, whatever the plan prefers, until REBALANCE
 //! gives control back to the plan.
 
-use super::naming::Address;
+use super::naming;
 use super::view::{find_one, name_of, slots_text};
 use crate::cluster::absence;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Refusal, Standing};
@@ -23,6 +23,7 @@ use crate::state::clients::Mail;
 use crate::state::cluster::{AdminProposal, Cluster};
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
 use crate::state::replication::Waits;
+use crate::text::address::Address;
 use shoal_protocol::resp::{Args, Output, OwnedArgs};
 use std::sync::Arc;
 
@@ -154,17 +155,18 @@ fn about_node(
                 NodeAction::DryRun(change) => tell_forecast(cx, &map, change),
             };
         }
-        Err(unknown) => Address::parse(name).ok_or(unknown)?,
+        Err(unknown) => str::from_utf8(name).ok().and_then(Address::parse).ok_or(unknown)?,
     };
     crate::engine::admit::users::may_change_cluster(cx.state, cx.client)?;
     let answer = defer_with(cx, args, |forecast: Option<String>, out| match forecast {
         Some(text) => out.verbatim(*b"txt", text.as_bytes()),
         None => out.simple("OK"),
     })?;
-    let (args, hosts) = (OwnedArgs::from_iter(args.iter()), address.hosts_to_look_up(cx.state, &map));
+    let (args, hosts) =
+        (OwnedArgs::from_iter(args.iter()), naming::hosts_to_look_up(&address, cx.state, &map));
     let resume = move |state: &State, resolved: &Resolved| {
         let (cluster, map) = (&state.cluster, state.cluster.map());
-        let node = address.member(state, &map, resolved, is_gone);
+        let node = naming::member(&address, state, &map, resolved, is_gone);
         match node.and_then(|node| order(cluster, &map, node, args.as_args())) {
             Ok(NodeAction::Propose(change)) => submit(cluster, change, |done| answer(done.map(|()| None))),
             Ok(NodeAction::DryRun(change)) => answer(describe_forecast(&map, change).map(Some)),

@@ -10,6 +10,7 @@ use crate::ordered::VecSet;
 use crate::state::clients::client_flag;
 use crate::state::cluster::announced::{Addresses, Approach, Preferred};
 use crate::state::keyspace::partition::{SLOTS, SLOTS_PER_PARTITION};
+use crate::text::address::Address;
 
 /// A node as clients see it.
 #[derive(Clone)]
@@ -254,8 +255,7 @@ fn ranges(map: &Metadata, lost: &VecSet<NodeId>) -> Vec<Range> {
 /// The address of this node for clients: the announced one, or the one used by this client.
 fn own_address(cx: &Cx) -> (String, i64) {
     let config = &cx.state.config;
-    let (host, port) = cx.client.shared.laddr.rsplit_once(':').unwrap_or(("127.0.0.1", "0"));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let (host, port) = Address::split(&cx.client.shared.laddr).unwrap_or(("127.0.0.1", 0));
     let announced = config.text(id::CLUSTER_ANNOUNCE_IP);
     let host = if announced.is_empty() { host } else { &*announced };
     let is_tls = cx.client.shared.has_flag(client_flag::TLS);
@@ -270,7 +270,8 @@ fn own_address(cx: &Cx) -> (String, i64) {
                 port => port,
             }
         }
-        0 => port.parse().ok().filter(|port| *port > 0).unwrap_or(config.int(id::PORT)),
+        0 if port == 0 => config.int(id::PORT),
+        0 => port.into(),
         port => port,
     };
     (host.to_string(), port)

@@ -5,6 +5,7 @@ use crate::engine::table;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::pubsub::tracking::Mode;
+use crate::text::address::Address;
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
@@ -233,7 +234,7 @@ impl Test {
             Test::Ids(ids) => ids.binary_search(&client.id).is_ok(),
             Test::Addr(addr) => client.addr.as_bytes() == &**addr,
             Test::LocalAddr(addr) => client.laddr.as_bytes() == &**addr,
-            Test::Ip(ip) => ip_of(&client.addr).as_bytes() == &**ip,
+            Test::Ip(ip) => Address::host_of(&client.addr).as_bytes() == &**ip,
             Test::Kind(kind) => kind_of(client) == *kind,
             Test::User(user) => client.labels.lock().user == *user,
             Test::Name(name) => client.labels.lock().name == *name,
@@ -251,12 +252,6 @@ impl Test {
             Test::MinIdle(seconds) => (now_ms - client.active_ms.load(Relaxed)) / 1000 >= *seconds,
         }
     }
-}
-
-/// An address without its port, and without the brackets of IPv6.
-pub(crate) fn ip_of(addr: &str) -> &str {
-    let ip = addr.rsplit_once(':').map_or(addr, |(ip, _)| ip);
-    ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip)
 }
 
 /// The type of a client.

@@ -14,6 +14,7 @@ use crate::state::cluster::aware::{Evidence, Identity, Report};
 use crate::state::cluster::sentinel::Origin;
 use crate::state::keyspace::partition::partition_of;
 use crate::state::{State, unix_ms};
+use crate::text::address::Address;
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering::Relaxed;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -189,7 +190,7 @@ pub(super) fn is_for_share(state: &State, client: &Client, command: &Command, ar
 /// A wrong guess hides keys without any error, so the log tells of it, once for each address.
 #[cold]
 fn warn_of_guess(state: &State, client: &ClientShared, command: &Command) {
-    let address = client.addr.rsplit_once(':').map_or(&*client.addr, |(address, _port)| address);
+    let address = Address::host_of(&client.addr);
     let mut warned = state.cluster.guessed_addresses.lock();
     if warned.len() < MAX_WARNED_ADDRESSES && warned.insert(address.into()) {
         tracing::warn!(

@@ -6,6 +6,7 @@ use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::time::unix_time;
 use crate::store::entry::{Entry, Mark, ValueRef};
 use crate::store::table::Keyed;
+use crate::text::address::Address;
 use parking_lot::RwLock;
 use shoal_protocol::memcache::write;
 use shoal_protocol::resp::Output;
@@ -197,11 +198,9 @@ impl Watchers {
     /// Reports a new connection or, with a `reason`, a closed one.
     #[cold]
     pub fn connection(&self, client: &ClientShared, reason: Option<&str>) {
-        let (host, port, transport) = match client.addr.rsplit_once(':') {
-            Some((host, port)) if !client.has_flag(client_flag::UNIX) => {
-                (host.trim_start_matches('[').trim_end_matches(']'), port, "tcp")
-            }
-            _ => ("unix", "0", "local"),
+        let (host, port, transport) = match Address::split(&client.addr) {
+            Some((host, port)) if !client.has_flag(client_flag::UNIX) => (host, port, "tcp"),
+            _ => ("unix", 0, "local"),
         };
         let reason = reason.map(|reason| format!("reason={reason} ")).unwrap_or_default();
         let what = if reason.is_empty() { "conn_new" } else { "conn_close" };

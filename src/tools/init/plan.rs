@@ -1,11 +1,11 @@
 //! The cluster that the command line of `shoal init` describes.
 
-use crate::client::Address;
 use crate::config::{Config, id, value};
 use crate::import::tool::name_and_value;
 use crate::ordered::VecSet;
+use crate::text::address::{Address, DEFAULT_PORT};
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub(super) const USAGE: &str = "\
@@ -27,7 +27,6 @@ Example:
   shoal init --for sessions,pages 10.0.0.1=zone-a 10.0.0.2=zone-b 10.0.0.3=zone-c
 ";
 
-pub(super) const DEFAULT_PORT: u16 = 6379;
 /// The distance between a node's port for clients and that for other nodes.
 pub(super) const CLUSTER_PORT_OFFSET: u16 = 10_000;
 /// Fewer nodes have no majority once one has failed.
@@ -76,16 +75,14 @@ pub(super) struct Machine {
 impl Machine {
     fn parse(number: usize, word: &str) -> Result<Machine, String> {
         let (place, zone) = word.split_once('=').unwrap_or((word, ""));
-        let has_port = place.contains(':') && !place.ends_with(']') && place.parse::<Ipv6Addr>().is_err();
-        let address =
-            Address::parse(&if has_port { place.into() } else { format!("{place}:{DEFAULT_PORT}") })
-                .filter(|address| value::is_host(&address.host) && address.port != 0)
-                .filter(|address| !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()))
-                // No name consists of numbers.
-                .filter(|address| {
-                    address.host.parse::<IpAddr>().is_ok() || address.host.contains(char::is_alphabetic)
-                })
-                .ok_or_else(|| format!("{word:?} is no address of a machine: write HOST[:PORT][=ZONE]"))?;
+        let address = Address::parse_or(place, DEFAULT_PORT)
+            .filter(|address| value::is_host(&address.host) && address.port != 0)
+            .filter(|address| !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()))
+            // No name consists of numbers.
+            .filter(|address| {
+                address.host.parse::<IpAddr>().is_ok() || address.host.contains(char::is_alphabetic)
+            })
+            .ok_or_else(|| format!("{word:?} is no address of a machine: write HOST[:PORT][=ZONE]"))?;
         if address.port.checked_add(CLUSTER_PORT_OFFSET).is_none() {
             return Err(format!(
                 "{address}: choose a lower port, as a node also needs port + {CLUSTER_PORT_OFFSET}"

@@ -1,8 +1,9 @@
 //! What `shoal init` tells its user to do next.
 
 use super::files::{PASSWORD_FILE, name_of_gateway, name_of_node};
-use super::plan::{CLUSTER_PORT_OFFSET, DEFAULT_PORT, Plan};
+use super::plan::{CLUSTER_PORT_OFFSET, Plan};
 use crate::ordered::VecSet;
+use crate::text::address::DEFAULT_PORT;
 
 pub(super) fn of(plan: &Plan) -> String {
     let mut text =
