@@ -50,7 +50,7 @@ pub(crate) mod value;
 
 pub(crate) use command_line::parse_and_check;
 pub use command_line::{Startup, parse_command_line};
-pub(crate) use encoding::{odd_space, plain, to_bytes, to_path};
+pub(crate) use encoding::{odd_space, read as read_text, to_bytes, to_path};
 pub use value::{ClientClass, OutputLimit};
 
 use crate::error::Place;

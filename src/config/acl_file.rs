@@ -1,8 +1,7 @@
 //! Reads and writes the files named by `aclfile` and `memcached-auth-file`, with one user per line. The lines
 //! are parsed elsewhere.
 
-use super::{Config, id, plain, rewrite};
-use std::fs;
+use super::{Config, id, read_text, rewrite};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,9 +10,9 @@ pub fn path(config: &Config) -> Option<PathBuf> {
     config.path(id::ACLFILE)
 }
 
-/// Reads the file at `path`, without a byte order mark.
+/// Reads and decodes the file at `path`.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    fs::read(path).map(|file| plain(&file))
+    read_text(path)
 }
 
 /// Replaces the contents of the ACL file atomically.

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::io::Read;
 
 use super::complaint::name_in;
-use super::encoding::{to_bytes, to_path, to_text};
+use super::encoding::{decode, to_bytes, to_path, to_text};
 use super::table::Id;
 use super::{Config, PORTS, file, id, memcached, secrets, twemproxy};
 use crate::error::{Error, Place};
@@ -115,8 +115,8 @@ pub(crate) fn parse_and_check(
     }
     if skip(&mut args, |arg| arg == "-").is_some() {
         let mut text = Vec::new();
-        let read = std::io::stdin().read_to_end(&mut text);
-        read.map_err(|source| Error::Read { path: "the standard input".into(), source })?;
+        let read = std::io::stdin().read_to_end(&mut text).and_then(|_| decode(&text));
+        let text = read.map_err(|source| Error::Read { path: "the standard input".into(), source })?;
         file::load_standard_input(&mut config, &text)?;
     }
     secrets::take_from_environment(&mut config)?;

@@ -6,8 +6,8 @@
 //! Invariant: `to_bytes(&to_text(bytes)) == bytes`.
 
 use crate::os;
-use std::borrow::Cow;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// The character that stands for a byte is this plus the byte, which is at least 0x80.
 const ESCAPES: u32 = 0x10_FF00;
@@ -51,22 +51,27 @@ fn escaped(char: char) -> Option<u8> {
     u8::try_from(u32::from(char).checked_sub(ESCAPES)?).ok().filter(|byte| !byte.is_ascii())
 }
 
-/// The contents of a text file without byte order marks and with line feeds; UTF-16 becomes UTF-8.
-pub(crate) fn plain(file: &[u8]) -> Vec<u8> {
-    let from_utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = units.as_chunks().0.iter().copied().map(unit).collect();
-        Cow::Owned(String::from_utf16_lossy(&units).into_bytes())
-    };
-    let text = match file {
-        [0xff, 0xfe, units @ ..] => from_utf16(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => from_utf16(units, u16::from_be_bytes),
-        _ => Cow::Borrowed(file),
-    };
-    let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+/// Reads the text file at `path`: see [`decode`].
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    decode(&std::fs::read(path)?)
+}
+
+/// The lines of a text file, with line feeds. A file with a byte order mark becomes UTF-8, and any other keeps its bytes.
+pub(super) fn decode(file: &[u8]) -> io::Result<Vec<u8>> {
+    // This encoding has a character for each byte, so it loses none. A mark overrides it, and is then encoded as UTF-8.
+    let (text, encoding, is_malformed) = encoding_rs::X_USER_DEFINED.decode(file);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    if is_malformed {
+        let line = 1 + text.split('\n').take_while(|line| !line.contains('\u{fffd}')).count();
+        let why =
+            format!("line {line} is not {}, although the file's byte order mark says so", encoding.name());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    let (bytes, ..) = encoding.encode(&text);
     // Files that were joined have a mark wherever one of them began.
     let lines =
-        text.split(|byte| *byte == line_end).map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line));
-    lines.collect::<Vec<_>>().join(&b'\n')
+        bytes.split(|byte| *byte == b'\n').map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line));
+    Ok(lines.collect::<Vec<_>>().join(&b'\n'))
 }
 
 /// Names the first character of `line` that looks like a space or like nothing, as after a copy from a web page.
@@ -116,12 +121,26 @@ mod tests {
         let text = "a \u{e4}\nb\n";
         let marked = format!("\u{feff}{text}");
         for file in [
+            text.into(),
             text.replace('\n', "\r").into_bytes(),
+            marked.replace('\n', "\r\n").into_bytes(),
             marked.replace('b', "\u{feff}b").into_bytes(),
             marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         ] {
-            assert_eq!(plain(&file), text.as_bytes(), "{file:?}");
+            assert_eq!(decode(&file).unwrap(), text.as_bytes(), "{file:?}");
+        }
+    }
+
+    #[test]
+    fn no_byte_of_a_file_is_replaced() {
+        let all = Vec::from_iter((0..=u8::MAX).filter(|byte| *byte != b'\r'));
+        assert_eq!(decode(&all).unwrap(), all);
+        for (file, complaint) in [
+            (&b"\xef\xbb\xbfa\r\nrequirepass p\xe4ss\n"[..], "line 2 is not UTF-8"),
+            (b"\xff\xfea\0b", "line 1 is not UTF-16LE"),
+        ] {
+            assert!(decode(file).unwrap_err().to_string().starts_with(complaint), "{file:?}");
         }
     }
 }

@@ -35,7 +35,7 @@ const LATE_COMMENT: &str = "a comment must be on a line of its own";
 pub(super) fn load(config: &mut Config, path: &Path) -> Result<(), Error> {
     config.file =
         Some(std::path::absolute(path).map_err(|source| Error::Read { path: path.into(), source })?);
-    let text = std::fs::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
+    let text = encoding::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
     load_text(config, path, &text, 0)?;
     config.named_later.fill(false);
     Ok(())
@@ -46,7 +46,7 @@ pub(super) fn load_standard_input(config: &mut Config, text: &[u8]) -> Result<()
     load_lines(config, text, 0, |line| Place::StandardInput { line })
 }
 
-/// Parses the text of a configuration file.
+/// Parses the decoded text of a configuration file.
 pub(super) fn load_text(config: &mut Config, path: &Path, text: &[u8], depth: usize) -> Result<(), Error> {
     load_lines(config, text, depth, |line| Place::File { path: path.into(), line })
 }
@@ -57,8 +57,7 @@ fn load_lines(
     depth: usize,
     place: impl Fn(usize) -> Place,
 ) -> Result<(), Error> {
-    let text = encoding::plain(text);
-    config.damage.note(&text);
+    config.damage.note(text);
     for (number, line) in text.split(|&b| b == b'\n').enumerate() {
         let line = line.trim_ascii();
         if line.is_empty() || line[0] == b'#' {
@@ -113,7 +112,7 @@ pub(super) fn apply(config: &mut Config, place: &Place, words: &[String], depth:
                 return refuse("files include one another in a circle", "");
             }
             for path in included(&given[0]) {
-                let text = std::fs::read(&path).map_err(|error| Error::Read {
+                let text = encoding::read(&path).map_err(|error| Error::Read {
                     // A relative path starts at the working directory, which the user may not expect.
                     path: std::path::absolute(&path).unwrap_or_else(|_| path.clone()),
                     source: std::io::Error::new(error.kind(), format!("{error}; it is included by {place}")),

@@ -11,7 +11,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use super::encoding::{plain, to_bytes};
+use super::encoding::{self, to_bytes};
 use super::file::load_text;
 use super::table::{Id, Kind};
 use super::value::{self, OutputLimits};
@@ -29,11 +29,11 @@ impl Config {
     /// Reads and writes files, so it must not be called on a worker thread.
     pub fn rewrite(&self, users: Option<&[UserLine]>) -> Result<(), Error> {
         let path = self.file().ok_or(Error::NoConfigFile)?;
-        let old = match fs::read(path) {
+        let old = match encoding::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|source| Error::Read { path: path.into(), source })?,
         };
-        let new = self.rewritten(path, &plain(&old), users)?;
+        let new = self.rewritten(path, &old, users)?;
         replace(path, &new).map_err(|source| Error::Write { path: path.into(), source })
     }
 

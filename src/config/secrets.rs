@@ -3,7 +3,7 @@
 //! This works for each sensitive directive. No error shows a secret, and CONFIG REWRITE copies none into the file.
 //! The placeholders of the manual are no secrets, and are refused.
 
-use super::encoding::{plain, to_text};
+use super::encoding::{decode, to_text};
 use super::table::Id;
 use super::{Config, file, id};
 use crate::error::Error;
@@ -41,13 +41,12 @@ pub(super) fn read_by(name: &str) -> Option<Id> {
 /// Sets a directive to the one line of the file at `path`.
 pub(super) fn read(config: &mut Config, id: Id, path: &Path) -> Result<(), String> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)
+    let text = std::fs::File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .and_then(|_| decode(&bytes))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let text = plain(&bytes);
-    let lines = Vec::from_iter(
-        text.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.trim_ascii().is_empty()),
-    );
+    let lines =
+        Vec::from_iter(text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()));
     // An empty password would let everybody in.
     match lines[..] {
         [secret] if bytes.len() as u64 <= MAX_FILE_BYTES => assign(config, id, secret),

@@ -6,7 +6,7 @@
 mod yaml;
 
 use super::cache::{MAX_CACHES, shown};
-use super::encoding::{plain, to_text};
+use super::encoding::{self, to_text};
 use super::table::Id;
 use super::upstream::{self, Overrides};
 use super::{Config, file, id};
@@ -75,8 +75,8 @@ pub(super) fn load(config: &mut Config, paths: &[PathBuf]) -> Result<(), Error> 
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    let bytes = std::fs::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
-    Ok(to_text(&plain(&bytes)))
+    let bytes = encoding::read(path).map_err(|source| Error::Read { path: path.into(), source })?;
+    Ok(to_text(&bytes))
 }
 
 fn parse(text: &str, ignored: &mut Vec<String>) -> Result<Vec<Pool>, Complaint> {

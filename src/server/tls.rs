@@ -16,7 +16,7 @@ pub(crate) use names::user_names;
 use super::listeners::Listeners;
 use crate::cluster::link;
 use crate::config::table::Id;
-use crate::config::{Config, ConfigChange, id, plain, to_bytes};
+use crate::config::{Config, ConfigChange, id, read_text, to_bytes};
 use crate::error::Error;
 use crate::state::certificates::InUse;
 use crate::state::cluster::protection::requires_certificates;
@@ -279,8 +279,8 @@ fn read(config: &Config, directive: Id) -> Result<(std::path::PathBuf, Vec<u8>),
     if config.text(directive).contains("-----BEGIN") {
         return Err(bad(directive, "this takes the name of a file, not its contents"));
     }
-    let bytes = std::fs::read(&path).map_err(|error| bad_file(directive, &path, error))?;
-    Ok((path, plain(&bytes)))
+    let bytes = read_text(&path).map_err(|error| bad_file(directive, &path, error))?;
+    Ok((path, bytes))
 }
 
 /// The certificates, at least one, in the file at `path` that `directive` names.

@@ -85,10 +85,9 @@ fn values_may_hold_any_bytes_and_survive_a_rewrite() {
     let scratch = directory();
     let folder = scratch.join(OsString::from_vec(b"gr\xfcn".to_vec()));
     fs::create_dir(&folder).expect("a directory");
-    fs::write(folder.join("more.conf"), b"\xef\xbb\xbflogfile l\xf6g\r\n").expect("written");
+    fs::write(folder.join("more.conf"), b"logfile l\xf6g\r\n").expect("written");
     let (path, name) = (folder.join("x.conf"), folder.as_os_str().as_encoded_bytes());
-    let text =
-        [b"\xef\xbb\xbfrequirepass p\xe4ss\r\ndir ", name, b"\ninclude ", name, b"/m*.conf\n"].concat();
+    let text = [b"requirepass p\xe4ss\r\ndir ", name, b"\ninclude ", name, b"/m*.conf\n"].concat();
     fs::write(&path, text).expect("written");
     let args = [path.clone().into(), "--masterauth".into(), OsString::from_vec(b"\xff".to_vec())];
     let Ok(Startup::Serve(config)) = parse_command_line(args) else { panic!("it is correct") };

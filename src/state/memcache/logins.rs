@@ -80,7 +80,6 @@ impl Lines {
     fn parse(text: &[u8]) -> Result<Lines, String> {
         let mut known = Vec::new();
         for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
             if line.is_empty() {
                 continue;
             }
@@ -103,7 +102,7 @@ mod tests {
         let logins = Logins::default();
         assert!(!logins.are_wanted() && !logins.know(b"foo", b"bar"));
         let replace = |text: &[u8]| Lines::parse(text).map(|lines| logins.replace(lines));
-        replace(b"foo:bar\r\n\nbaaaz:qu:ux\n:\nlast:").expect("correct");
+        replace(b"foo:bar\n\nbaaaz:qu:ux\n:\nlast:").expect("correct");
         assert!(logins.are_wanted());
         for (user, password) in [("foo", "bar"), ("baaaz", "qu:ux"), ("", ""), ("last", "")] {
             assert!(logins.know(user.as_bytes(), password.as_bytes()), "{user}");
