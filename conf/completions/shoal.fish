@@ -11,14 +11,15 @@ complete -c shoal -n 'test (count (commandline -opc)) = 1' -a status -d "say whe
 complete -c shoal -n '__fish_seen_subcommand_from status' -l pass
 complete -c shoal -n '__fish_seen_subcommand_from status' -l user
 complete -c shoal -n '__fish_seen_subcommand_from status' -l tls
+complete -c shoal -n '__fish_seen_subcommand_from status' -l timeout
 complete -c shoal -n '__fish_seen_subcommand_from status' -l cacert
 complete -c shoal -n '__fish_seen_subcommand_from status' -l cert
 complete -c shoal -n '__fish_seen_subcommand_from status' -l key
-complete -c shoal -n '__fish_seen_subcommand_from status' -l timeout
 complete -c shoal -n '__fish_seen_subcommand_from status' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a local -d "run a server as the child of a program or test"
 complete -c shoal -n '__fish_seen_subcommand_from local' -l shared
 complete -c shoal -n '__fish_seen_subcommand_from local' -l nodes
+complete -c shoal -n '__fish_seen_subcommand_from local' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a compare -d "check that two servers hold the same data"
 complete -c shoal -n '__fish_seen_subcommand_from compare' -l expiry-tolerance
 complete -c shoal -n '__fish_seen_subcommand_from compare' -l max-lines
@@ -40,6 +41,7 @@ complete -c shoal -n '__fish_seen_subcommand_from restore' -l help
 complete -c shoal -n 'test (count (commandline -opc)) = 1' -a health -d "ask a node whether it serves, or may stop"
 complete -c shoal -n '__fish_seen_subcommand_from health' -l safe
 complete -c shoal -n '__fish_seen_subcommand_from health' -l wait
+complete -c shoal -n '__fish_seen_subcommand_from health' -l help
 set -l node 'not __fish_seen_subcommand_from init status local compare restore health'
 complete -c shoal -n $node -l check-config
 complete -c shoal -n $node -l version

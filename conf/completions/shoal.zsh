@@ -22,11 +22,11 @@ _shoal_words() {
     subcommands=(init status local compare restore health)
     case $first in
         init) flags=(--for --tombstones --memory --dir --help) ;;
-        status) flags=(--pass --user --tls --cacert --cert --key --timeout --help) ;;
-        local) flags=(--shared --nodes) ;;
+        status) flags=(--pass --user --tls --timeout --cacert --cert --key --help) ;;
+        local) flags=(--shared --nodes --help) ;;
         compare) flags=(--expiry-tolerance --max-lines --timeout --cacert --cert --key --help) ;;
         restore) flags=(--keep-existing --skip-unknown-types --allow-eviction --partial --timeout --cacert --cert --key --help) ;;
-        health) flags=(--safe --wait) ;;
+        health) flags=(--safe --wait --help) ;;
         *) flags=(
             --check-config --version --help
             --bind

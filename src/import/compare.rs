@@ -16,7 +16,7 @@ use crate::ordered::{ColdSort, CollectTree};
 use crate::persistence::outline::inert;
 use crate::text::error_code::ErrorCode;
 use indicatif::ProgressBar;
-use options::{Options, USAGE};
+use options::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::Write;
@@ -39,22 +39,23 @@ const CHANGING: u8 = 3;
 
 /// Runs the command with the arguments after `compare`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    tool::run("compare", USAGE, FAILED, Options::parse(args), compare)
+    tool::run("compare", FAILED, tool::parse(args), compare)
 }
 
 async fn compare(options: Options) -> Result<u8, String> {
+    let (endpoints, dbs) = options.servers()?;
     let failed = |side: usize| {
-        let (name, address) = (["source", "target"][side], options.endpoints[side].address.clone());
+        let (name, address) = (["source", "target"][side], endpoints[side].address.clone());
         move |error: ClientError| format!("the {name} {address}: {error}")
     };
-    let mut source = Deployment::open(options.endpoints[0].clone()).await.map_err(failed(0))?;
-    let mut target = Deployment::open(options.endpoints[1].clone()).await.map_err(failed(1))?;
+    let mut source = Deployment::open(endpoints[0].clone()).await.map_err(failed(0))?;
+    let mut target = Deployment::open(endpoints[1].clone()).await.map_err(failed(1))?;
     let sizes = [source.databases().await.map_err(failed(0))?, target.databases().await.map_err(failed(1))?];
     let mut pairs: Vec<[usize; 2]> =
         sizes.iter().flat_map(|sizes| sizes.keys()).chain(&[0]).map(|db| [*db; 2]).collect();
     pairs.cold_sort();
     pairs.dedup();
-    let pairs = options.dbs.map_or(pairs, |pair| vec![pair]);
+    let pairs = dbs.map_or(pairs, |pair| vec![pair]);
     let total =
         pairs.iter().flat_map(|pair| [sizes[0].get(&pair[0]), sizes[1].get(&pair[1])]).flatten().sum();
     let bar = tool::progress_bar(total);
@@ -75,7 +76,7 @@ async fn compare(options: Options) -> Result<u8, String> {
         indexes += comparison.indexes().await.map_err(|(side, error)| failed(side)(error))?;
     }
     // Libraries belong to no database.
-    let libraries = match options.dbs {
+    let libraries = match dbs {
         Some(_) => 0,
         None => comparison.libraries().await.map_err(|(side, error)| failed(side)(error))?,
     };

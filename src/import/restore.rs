@@ -14,11 +14,12 @@ mod target;
 mod transfer;
 
 use super::tool;
+use crate::client::Endpoint;
 use crate::os::Signal;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::skipped::Skipped;
 use crate::state::unix_ms;
-use options::{Options, USAGE};
+use options::Options;
 use parking_lot::Mutex;
 use selection::Share;
 use settings::Loans;
@@ -42,21 +43,23 @@ const MAX_NAMED: usize = 8;
 
 /// Runs the command with the arguments after `restore`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    tool::run("restore", USAGE, FAILED, Options::parse(args), restore)
+    tool::run("restore", FAILED, tool::parse(args), restore)
 }
 
 /// A restore whose files have been checked.
 struct Restore {
     options: Options,
+    endpoint: Endpoint,
     skips_unknown: bool,
     /// The files from which keys are taken.
     shares: Vec<Arc<Share>>,
     skipped: Arc<Mutex<Skipped>>,
 }
 
-async fn restore(options: Options) -> Result<u8, String> {
+async fn restore(mut options: Options) -> Result<u8, String> {
     let (began, untouched) = (Instant::now(), |why| format!("{why}. No key has been written"));
-    let mut target = Target::open(&options.target).await?;
+    let endpoint = options.take_target()?;
+    let mut target = Target::open(&endpoint).await?;
     let skips_unknown = match options.skips_unknown {
         Some(skips) => skips,
         None => target.directive("skip-unknown-types").await?.is_some_and(|value| value == "yes"),
@@ -72,7 +75,7 @@ async fn restore(options: Options) -> Result<u8, String> {
     let evicted_before = target.evictions().await?;
     let lent = loans.take(&mut target, &shares).await.map_err(untouched);
     let shares = shares.into_iter().filter(|share| !share.is_empty()).map(Arc::new).collect();
-    let restore = Restore { options, skips_unknown, shares, skipped: Arc::default() };
+    let restore = Restore { options, endpoint, skips_unknown, shares, skipped: Arc::default() };
     let written = if lent.is_ok() { unless_interrupted(restore.write(&mut tally)).await } else { lent };
     let settled = loans.settle(&mut target).await;
     restore.report(&tally, began);
@@ -178,7 +181,7 @@ impl Restore {
     async fn write(&self, tally: &mut Tally) -> Result<(), String> {
         let mut targets = Vec::new();
         for _ in 0..CONNECTIONS {
-            targets.push(Target::open(&self.options.target).await?);
+            targets.push(Target::open(&self.endpoint).await?);
         }
         let losses =
             |targets: &[Target]| targets.iter().map(|one| one.deployment.reconnections).sum::<usize>();

@@ -1,31 +1,67 @@
-//! What subcommands such as `shoal compare` share: how they are run, reach a server, and show their progress.
+//! What subcommands such as `shoal compare` share: how they read their arguments, are run, reach a server, and show their progress.
 
 use crate::client::{Endpoint, Url};
 use crate::config::Config;
-use crate::error::chain;
+use crate::error::{Error, chain};
 use crate::server::tls;
+use crate::tls::TlsConnector;
 use crate::worker::tasks::erased;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{ArgMatches, Args, Command, Parser};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+const HELP_TEMPLATE: &str = "{usage-heading} {usage}\n\n{about}\n\n{all-args}{after-help}";
 
-/// Runs the `work` of the tool `name` with its `options`, or prints its `usage` if there are none. The exit code is the
-/// result of the work, or `failed` after an error.
+/// Parses the arguments after a subcommand's name. If they ask for help, this prints it and returns `None`.
+pub(crate) fn parse<T: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<Option<T>, String> {
+    Ok(parse_with_matches(args)?.map(|(parsed, _)| parsed))
+}
+
+/// [`parse`] for a caller that needs to know where each argument stood.
+pub(crate) fn parse_with_matches<T: Parser>(
+    args: impl IntoIterator<Item = OsString>,
+) -> Result<Option<(T, ArgMatches)>, String> {
+    let mut command =
+        T::command().no_binary_name(true).args_override_self(true).term_width(0).help_template(HELP_TEMPLATE);
+    match command.try_get_matches_from_mut(args).and_then(|all| Ok((T::from_arg_matches(&all)?, all))) {
+        Ok(parsed) => Ok(Some(parsed)),
+        Err(help) if help.kind() == ErrorKind::DisplayHelp => {
+            write!(std::io::stdout(), "{help}").map(|()| None).map_err(|error| error.to_string())
+        }
+        Err(error) => Err(complaint(&command, error)),
+    }
+}
+
+/// The cause of an `error` in one line. Of the user's words it shows only the names of long options, as any other may be a
+/// password.
+fn complaint(command: &Command, mut error: clap::Error) -> String {
+    let is_unknown = error.kind() == ErrorKind::UnknownArgument;
+    let quoted = if is_unknown { ContextKind::InvalidArg } else { ContextKind::InvalidValue };
+    if let Some(ContextValue::String(word)) = error.get(quoted)
+        && !(word.is_empty() || is_unknown && word.starts_with("--"))
+    {
+        error.insert(quoted, ContextValue::String("<hidden>".into()));
+    }
+    let text = error.to_string();
+    // The later paragraphs are tips, which quote the word again.
+    let cause = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
+    format!("{}: see '{} --help'", Vec::from_iter(cause.map(str::trim)).join(" "), command.get_name())
+}
+
+/// Runs the `work` of the tool `name` with its `options`, if there are any. The exit code is the result of the work, or `failed`
+/// after an error.
 pub(crate) fn run<O>(
     name: &str,
-    usage: &str,
     failed: u8,
     options: Result<Option<O>, String>,
     work: impl AsyncFnOnce(O) -> Result<u8, String>,
 ) -> ExitCode {
     let outcome = options.and_then(|options| {
-        let Some(options) = options else {
-            return write!(std::io::stdout(), "{usage}").map(|()| 0).map_err(|error| error.to_string());
-        };
+        let Some(options) = options else { return Ok(0) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())?.block_on(erased(work(options)))
     });
@@ -43,47 +79,24 @@ pub(super) fn progress_bar(total: u64) -> ProgressBar {
     ProgressBar::new(total).with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
-/// Splits an option into its name and its value, which follows `=` or is the `next` argument.
-pub(crate) fn name_and_value(option: &str, next: impl FnOnce() -> Option<String>) -> (&str, String) {
-    option
-        .split_once('=')
-        .map_or_else(|| (option, next().unwrap_or_default()), |(name, value)| (name, value.into()))
-}
-
-/// The `value` of the option `name` as a number.
-pub(super) fn number(name: &str, value: &str) -> Result<u64, String> {
-    value.parse().map_err(|_| format!("{name} takes a number"))
-}
-
-/// The options that say how servers are reached. Errors quote no value, which may be a password.
+/// The options that say how servers are reached.
+#[derive(Args)]
 pub(crate) struct Connecting {
-    /// Only the files for TLS are set.
-    files: Config,
-    timeout: Duration,
-}
-
-impl Default for Connecting {
-    fn default() -> Connecting {
-        Connecting { files: Config::default(), timeout: DEFAULT_TIMEOUT }
-    }
+    /// How long to wait for a reply
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    timeout: u32,
+    /// Trust these authorities, whatever the server's name, and not those of the system
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<String>,
+    /// Present this certificate
+    #[arg(long, value_name = "FILE")]
+    cert: Option<String>,
+    /// The private key of that certificate
+    #[arg(long, value_name = "FILE")]
+    key: Option<String>,
 }
 
 impl Connecting {
-    /// Sets an option of the `tool`, which has no further ones.
-    pub(crate) fn set(&mut self, tool: &str, name: &str, value: &str) -> Result<(), String> {
-        let directive = match name {
-            "--timeout" => {
-                self.timeout = Duration::from_secs(number(name, value)?.clamp(1, u32::MAX.into()));
-                return Ok(());
-            }
-            "--cacert" => "tls-ca-cert-file",
-            "--cert" => "tls-cert-file",
-            "--key" => "tls-key-file",
-            _ => return Err(format!("unknown option {name:?}: see 'shoal {tool} --help'")),
-        };
-        self.files.set(directive, value).map(drop).map_err(|error| chain(&error))
-    }
-
     /// The server at the `url` that the usage calls `name`, and the database in that URL.
     pub(crate) fn endpoint(&self, name: &str, url: &str) -> Result<(Endpoint, Option<usize>), String> {
         let url = Url::parse(url).map_err(|why| format!("{name}: {why}"))?;
@@ -94,8 +107,49 @@ impl Connecting {
             .filter(|word| !word.is_empty())
             .map_or_else(Vec::new, |password| vec![url.user, password]);
         login.retain(|word| !word.is_empty());
-        let tls =
-            url.is_tls.then(|| tls::connector(&self.files)).transpose().map_err(|error| chain(&error))?;
-        Ok((Endpoint { address: url.address, source: "".into(), login, tls, timeout: self.timeout }, url.db))
+        let tls = url.is_tls.then(|| self.connector()).transpose().map_err(|error| chain(&error))?;
+        let timeout = Duration::from_secs(self.timeout.max(1).into());
+        Ok((Endpoint { address: url.address, source: "".into(), login, tls, timeout }, url.db))
+    }
+
+    fn connector(&self) -> Result<TlsConnector, Error> {
+        let mut files = Config::default();
+        for (directive, path) in
+            [("tls-ca-cert-file", &self.cacert), ("tls-cert-file", &self.cert), ("tls-key-file", &self.key)]
+        {
+            files.set(directive, path.as_deref().unwrap_or_default())?;
+        }
+        tls::connector(&files)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Parser)]
+    #[command(name = "shoal try")]
+    struct Options {
+        url: String,
+        #[arg(long)]
+        quiet: bool,
+        #[command(flatten)]
+        connecting: Connecting,
+    }
+
+    #[test]
+    fn errors_name_their_cause_and_no_value() {
+        for (line, cause) in [
+            ("a redis://:hush@b", "unexpected argument"),
+            ("a -ahush", "unexpected argument"),
+            ("a --password=hush", "'--password'"),
+            ("a --quiet=hush", "'--quiet'"),
+            ("--timeout redis://:hush@b", "'--timeout <SECONDS>': invalid digit"),
+            ("a --timeout", "a value is required for '--timeout"),
+            ("--quiet", "not provided: <URL>: see 'shoal try --help'"),
+        ] {
+            let why = parse::<Options>(line.split(' ').map(OsString::from)).err().unwrap_or_default();
+            assert!(why.contains(cause) && !why.contains("hush") && !why.contains('\n'), "{line}: {why}");
+        }
     }
 }

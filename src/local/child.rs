@@ -4,6 +4,7 @@ use super::options::Options;
 use super::protocol::{Answer, Lines, QUIT, Status};
 use crate::error::Error;
 use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{self, Command, Stdio};
@@ -61,7 +62,7 @@ impl Role {
         let mut command = Command::new(options.program.as_ref().map_err(cannot_start)?);
         command.args(["local", "--nodes", &options.nodes.to_string()]);
         if let Some(dir) = &options.shared {
-            command.arg("--shared").arg(dir);
+            command.arg(OsString::from_iter(["--shared=".as_ref(), dir.as_os_str()]));
         }
         command.args(&options.of_node);
         command.env(VARIABLE, serde_json::to_string(self).map_err(cannot_start)?);

@@ -57,7 +57,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn start(args: impl Iterator<Item = OsString>, role: Option<Role>) -> Result<(), Error> {
-    let options = Options::parse(args)?;
+    let Some(options) = Options::parse(args)? else { return Ok(()) };
     let config = match options.startup()? {
         Startup::Serve(config) => *config,
         Startup::Print(text) => {

@@ -5,6 +5,7 @@
 //! whether the node serves, and in a second line whether it may stop.
 
 use crate::command::cluster::safety;
+use crate::import::tool;
 use crate::os;
 use crate::state::State;
 use std::ffi::OsString;
@@ -27,65 +28,50 @@ const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 /// How often `--wait` asks.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
-const USAGE: &str = "\
-Usage: shoal health [--safe] [--wait SECONDS] [SOCKET]
-
-Prints `ready` and exits with 0 if a node serves; otherwise prints why not and exits with 1.
-  --safe          ask instead whether it has its copies, and could die now without loss or outage; prints `safe`
-  --wait SECONDS  ask again until the answer is good, or has not changed for so long
-A node answers at the Unix socket that SHOAL_HEALTH_SOCKET names in its environment. That is also the default of SOCKET.";
-
 /// Runs `shoal health` with the arguments after these words.
 pub fn check(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let args: Vec<_> = args.collect();
-    let (text, is_good) = match Question::parse(&args) {
-        _ if args.iter().any(|word| word == "-h" || word == "--help") => (USAGE.into(), true),
-        Ok(question) => question.verdict(),
-        Err(why) => (format!("{why}\n\n{USAGE}"), false),
+    let (text, is_good) = match tool::parse::<Question>(args) {
+        Ok(None) => return ExitCode::SUCCESS,
+        Ok(Some(question)) => question.verdict(),
+        Err(why) => (why, false),
     };
     let _ = writeln!(io::stdout(), "{text}");
     // Docker reserves the other codes.
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Prints `ready` and exits with 0 if a node serves; otherwise prints why not and exits with 1.
+#[derive(clap::Parser)]
+#[command(name = "shoal health", verbatim_doc_comment)]
 struct Question {
-    path: PathBuf,
+    /// The Unix socket that SHOAL_HEALTH_SOCKET names in the node's environment. That variable is also the default
+    socket: Option<PathBuf>,
+    /// Ask instead whether it has its copies, and could die now without loss or outage; prints `safe`
+    #[arg(long = "safe")]
     is_safe: bool,
-    /// For how long a bad answer may stay the same.
-    patience: Duration,
+    /// Ask again until the answer is good, or has not changed for so long
+    #[arg(long = "wait", value_name = "SECONDS", default_value_t = 0)]
+    patience_s: u64,
 }
 
 impl Question {
-    fn parse(args: &[OsString]) -> Result<Question, String> {
-        let (mut path, mut is_safe, mut patience, mut args) = (None, false, Duration::ZERO, args.iter());
-        while let Some(word) = args.next() {
-            match word.to_str() {
-                Some("--safe") => is_safe = true,
-                Some("--wait") => {
-                    let seconds = args.next().and_then(|word| word.to_str()?.parse().ok());
-                    patience = Duration::from_secs(seconds.ok_or("--wait needs a number of seconds")?);
-                }
-                _ if path.is_none() && !word.as_encoded_bytes().starts_with(b"--") => {
-                    path = Some(word.into())
-                }
-                _ => return Err(format!("unexpected argument {word:?}")),
-            }
-        }
-        let path = path.or_else(socket).ok_or(format!("neither SOCKET nor {VARIABLE} names a socket"))?;
-        Ok(Question { path, is_safe, patience })
-    }
-
     /// What the node says in the end, and whether that is good.
-    fn verdict(&self) -> (String, bool) {
+    fn verdict(self) -> (String, bool) {
+        let Some(path) = self.socket.or_else(socket) else {
+            return (
+                format!("neither SOCKET nor {VARIABLE} names a socket: see 'shoal health --help'"),
+                false,
+            );
+        };
         let (mut last, mut since) = (String::new(), Instant::now());
         loop {
-            let answer = ask(&self.path, self.is_safe.into())
-                .unwrap_or_else(|error| format!("no node answers at {}: {error}. SOCKET is the Unix socket that a node's {VARIABLE} names", self.path.display()));
+            let answer = ask(&path, self.is_safe.into())
+                .unwrap_or_else(|error| format!("no node answers at {}: {error}. SOCKET is the Unix socket that a node's {VARIABLE} names", path.display()));
             if answer != last {
                 (last, since) = (answer, Instant::now());
             }
             let is_good = last == if self.is_safe { SAFE } else { READY };
-            if is_good || since.elapsed() >= self.patience {
+            if is_good || since.elapsed().as_secs() >= self.patience_s {
                 return (last, is_good);
             }
             std::thread::sleep(WAIT_INTERVAL);

@@ -8,7 +8,7 @@ use crate::import::tool;
 use crate::os;
 use crate::text::secret;
 use files::Secrets;
-use plan::{Plan, USAGE};
+use plan::Plan;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ const SECRET_DIGITS: usize = 48;
 
 /// Runs the command with the arguments after `init`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    tool::run("init", USAGE, FAILED, Plan::parse(args), async |mut plan| {
+    tool::run("init", FAILED, Plan::parse(args), async |mut plan| {
         plan.avoid_ports(is_in_use)?;
         let secrets = Secrets { cluster: new_secret()?, password: new_secret()? };
         let mut made = Vec::new();

@@ -2,36 +2,52 @@
 
 use crate::client::{Address, Client, ClientError, Endpoint};
 use crate::command::cluster::verdict::{self, HEALTHY, STEP, VERDICT};
-use crate::import::tool::{self, Connecting, name_and_value};
+use crate::import::tool::{self, Connecting};
 use shoal_protocol::resp::Reply;
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
 const NOT_HEALTHY: u8 = 1;
-const DEFAULT_TIMEOUT_S: &str = "5";
 
-const USAGE: &str = "\
-Usage: shoal status [OPTION]... [ADDRESS]
-
-Asks a node or a gateway how its cluster is. The first line is the verdict, and the next ones say what to do, if anything.
-
-  ADDRESS                 host[:port], redis://[[user]:password@]host[:port], rediss:// for TLS, or the path of
-                          a Unix socket (127.0.0.1:6379). -h HOST, -p PORT, -s SOCKET and -u URL work too
-  -a, --pass PASSWORD     log in with this password. REDISCLI_AUTH keeps it out of the command line
-  --user NAME             log in as this user, who needs the right +cluster|status
-  --tls                   connect with TLS
-  --cacert FILE           trust these authorities, whatever the server's name, and not those of the system
-  --cert FILE --key FILE  present this certificate
-  --timeout SECONDS       how long to wait for the node (5)
-  --help                  print this and exit
-
-Exit code: 0 if the verdict begins with `healthy`, otherwise 1.
-";
+/// Asks a node or a gateway how its cluster is. The first line is the verdict, and the next ones say what to do, if anything.
+#[derive(clap::Parser)]
+#[command(name = "shoal status", verbatim_doc_comment, disable_help_flag = true)]
+#[command(mut_arg("timeout", |arg| arg.default_value("5")))]
+#[command(after_help = "Exit code: 0 if the verdict begins with `healthy`, otherwise 1.")]
+struct Options {
+    #[arg(help = "host[:port], redis://[[user]:password@]host[:port], rediss:// for TLS, or the path of\n\
+                  a Unix socket [default: 127.0.0.1:6379]")]
+    address: Option<String>,
+    /// The address, as for redis-cli. -s SOCKET and -u URL work too
+    #[arg(short = 'h', short_aliases = ['s', 'u'], value_name = "HOST")]
+    hosts: Vec<String>,
+    /// The port, in place of that of the address
+    // clap's own parser quotes a number that is too large, and other programs take a password with -p.
+    #[arg(short, value_parser = str::parse::<u16>)]
+    port: Option<u16>,
+    /// Log in with this password. REDISCLI_AUTH keeps it out of the command line
+    #[arg(short = 'a', long = "pass", allow_hyphen_values = true)]
+    password: Option<OsString>,
+    /// Log in as this user, who needs the right +cluster|status
+    #[arg(long, value_name = "NAME")]
+    user: Option<OsString>,
+    /// Connect with TLS
+    #[arg(long = "tls")]
+    is_tls: bool,
+    /// Scripts pass it to redis-cli. There is no such warning here.
+    #[arg(long, hide = true)]
+    no_auth_warning: bool,
+    #[command(flatten)]
+    connecting: Connecting,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: (),
+}
 
 /// Runs the command with the arguments after `status`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    tool::run("status", USAGE, NOT_HEALTHY, parse(args), async |endpoint| {
+    tool::run("status", NOT_HEALTHY, parse(args), async |endpoint| {
         let text = match ask(&endpoint).await {
             Ok(status) => with_verdict_first(&status),
             Err(error) => explain(&endpoint, &error),
@@ -46,36 +62,17 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// The node that the arguments name; `None` if they ask for help.
 fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Endpoint>, String> {
-    let (mut args, mut connecting) = (args.into_iter().peekable(), Connecting::default());
-    connecting.set("status", "--timeout", DEFAULT_TIMEOUT_S)?;
-    let (mut places, mut port, mut user, mut password, mut is_tls) = (Vec::new(), None, None, None, false);
-    while let Some(arg) = args.next() {
-        let (arg, is_last) = (arg.to_string_lossy(), args.peek().is_none());
-        let mut next = || args.next().ok_or_else(|| format!("{arg} needs a value"));
-        match &*arg {
-            "--help" => return Ok(None),
-            "-h" if is_last => return Ok(None),
-            "-h" | "-s" | "-u" => places.push(next()?.to_string_lossy().into_owned()),
-            "-p" => port = Some(next()?.to_string_lossy().parse().map_err(|_| "-p takes a port")?),
-            "-a" | "--pass" => password = Some(next()?.into_encoded_bytes()),
-            "--user" => user = Some(next()?.into_encoded_bytes()),
-            "--tls" => is_tls = true,
-            "--no-auth-warning" => {}
-            option if option.starts_with("--") => {
-                match name_and_value(option, || Some(next().ok()?.to_string_lossy().into())) {
-                    ("--pass", value) => password = Some(value.into()),
-                    ("--user", value) => user = Some(value.into()),
-                    (name, value) => connecting.set("status", name, &value)?,
-                }
-            }
-            // The rest of it may be a password.
-            option if option.starts_with('-') => {
-                return Err("unknown option: see 'shoal status --help'".into());
-            }
-            place => places.push(place.into()),
-        }
-    }
-    let place = match &places[..] {
+    let args = Vec::from_iter(args);
+    // Without a host, -h means what it does elsewhere.
+    let args = if args == ["-h"] { vec!["--help".into()] } else { args };
+    let Some(Options { address, mut hosts, port, password, user, is_tls, connecting, .. }) =
+        tool::parse(args)?
+    else {
+        return Ok(None);
+    };
+    let [password, user] = [password, user].map(|word| word.map(OsString::into_encoded_bytes));
+    hosts.extend(address);
+    let place = match &hosts[..] {
         [] => "127.0.0.1",
         [place] => place,
         _ => return Err("give one address: any node tells of its whole cluster".into()),
@@ -176,15 +173,20 @@ mod tests {
         for (line, expected) in [
             ("-a pw", "127.0.0.1:6379 pw"),
             ("-h db -p 7000 --user me --pass=pw --no-auth-warning", "db:7000 me:pw"),
+            ("-apw -p1", "127.0.0.1:1 pw"),
             ("::1 -a -dash", "[::1]:6379 -dash"),
             ("redis://me:old@db:1 -a new", "db:1 me:new"),
             ("-s /run/shoal.sock -a pw", "/run/shoal.sock pw"),
         ] {
             assert_eq!(parsed(line).as_deref(), Ok(expected), "{line}");
         }
-        for (line, error) in
-            [("-h", "help"), ("-a", "needs a value"), ("a b", "one address"), ("-asecret", "unknown")]
-        {
+        for (line, error) in [
+            ("-h", "help"),
+            ("-a", "value is required"),
+            ("a -h b", "one address"),
+            ("a secret", "unexpected"),
+            ("-p secret", "invalid value"),
+        ] {
             assert!(parsed(line).is_err_and(|why| why.contains(error) && !why.contains("secret")), "{line}");
         }
     }

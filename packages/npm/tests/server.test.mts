@@ -84,7 +84,7 @@ test("bad input is named", async () => {
     start({ maxmemroy: 1 }),
     (error) => error instanceof ShoalError && /maxmemroy/.test(error.message),
   );
-  await assert.rejects(start({ nodes: 0 }), /--nodes needs a number/);
+  await assert.rejects(start({ nodes: 0 }), /--nodes <N>.*0 is not in/);
   await assert.rejects(start({ config: "absent.conf" }), /absent\.conf/);
   await assert.rejects(start({ requirepass: [] }), /requirepass needs a value/);
   // @ts-expect-error JavaScript can pass anything.

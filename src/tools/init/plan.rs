@@ -1,31 +1,12 @@
 //! The cluster that the command line of `shoal init` describes.
 
 use crate::config::{Config, id, value};
-use crate::import::tool::name_and_value;
+use crate::import::tool;
 use crate::ordered::VecSet;
 use crate::text::address::{Address, DEFAULT_PORT};
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
-
-pub(super) const USAGE: &str = "\
-Usage: shoal init [OPTION]... HOST[:PORT][=ZONE]...
-
-Writes a configuration file for each node of a new cluster and for its gateways, with new secrets, and prints
-the next steps. It overwrites nothing.
-
-  HOST[:PORT][=ZONE]  the address of a node, and its availability zone; three nodes or more. With addresses
-                      on 127.0.0.1, all run on this machine, as a trial
-  --for USE,...       what the cluster keeps: sessions, queues, and pages, which are evicted (sessions,queues)
-  --tombstones        drop writes to a session for a minute after its deletion, so that no slow request undoes
-                      a logout. Not for applications that delete a session and write it again
-  --memory SIZE       the maxmemory of each node (75%, or 256mb in a trial)
-  --dir DIR           where to write the files (the current directory)
-  -h, --help          print this and exit
-
-Example:
-  shoal init --for sessions,pages 10.0.0.1=zone-a 10.0.0.2=zone-b 10.0.0.3=zone-c
-";
 
 /// The distance between a node's port for clients and that for other nodes.
 pub(super) const CLUSTER_PORT_OFFSET: u16 = 10_000;
@@ -33,6 +14,42 @@ pub(super) const CLUSTER_PORT_OFFSET: u16 = 10_000;
 const MIN_NODES: usize = 3;
 /// A smaller `maxmemory` has most likely lost its unit.
 const MIN_MEMORY: usize = 32 << 20;
+
+/// Writes a configuration file for each node of a new cluster and for its gateways, with new secrets, and prints
+/// the next steps. It overwrites nothing.
+#[derive(clap::Parser)]
+#[command(
+    name = "shoal init",
+    verbatim_doc_comment,
+    after_help = "\
+Example:
+  shoal init --for sessions,pages 10.0.0.1=zone-a 10.0.0.2=zone-b 10.0.0.3=zone-c"
+)]
+struct Options {
+    /// The address of a node, and its availability zone; three nodes or more. With addresses
+    /// on 127.0.0.1, all run on this machine, as a trial
+    #[arg(value_name = "HOST[:PORT][=ZONE]", verbatim_doc_comment)]
+    nodes: Vec<String>,
+    /// What the cluster keeps: sessions, queues, and pages, which are evicted
+    #[arg(long = "for", value_name = "USE,...", default_value = "sessions,queues")]
+    uses: Vec<String>,
+    /// Drop writes to a session for a minute after its deletion, so that no slow request undoes
+    /// a logout. Not for applications that delete a session and write it again
+    #[arg(long, verbatim_doc_comment)]
+    tombstones: bool,
+    /// The maxmemory of each node [default: 75%, or 256mb in a trial]
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    memory: Option<String>,
+    /// Where to write the files
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+}
+
+fn memory(size: &str) -> Result<String, &'static str> {
+    let is_enough =
+        Config::default().set("maxmemory", size).is_ok_and(|it| it.size(id::MAXMEMORY) >= MIN_MEMORY);
+    is_enough.then(|| size.into()).ok_or("it takes a size such as 4gb or 75%, and at least 32mb")
+}
 
 /// What a cluster keeps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,8 +61,6 @@ pub(super) enum Use {
 
 impl Use {
     const ALL: [Use; 3] = [Use::Sessions, Use::Pages, Use::Queues];
-    /// No database evicts unless that is asked for.
-    const DEFAULT: [Use; 2] = [Use::Sessions, Use::Queues];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -117,75 +132,39 @@ pub(super) struct Plan {
 impl Plan {
     /// Parses the arguments after `init`; `None` if they ask for help.
     pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Plan>, String> {
-        let (mut args, mut nodes_before_uses) = (args.into_iter(), 0);
+        let Some((options, matches)) = tool::parse_with_matches::<Options>(args)? else { return Ok(None) };
         let mut plan = Plan {
             nodes: Vec::new(),
             uses: VecSet::new(),
-            has_tombstones: false,
-            memory: None,
+            has_tombstones: options.tombstones,
+            memory: options.memory,
             gateway_port: DEFAULT_PORT,
-            dir: ".".into(),
+            dir: std::path::absolute(options.dir).map_err(|error| format!("--dir: {error}"))?,
         };
-        while let Some(arg) = args.next() {
-            match &*arg.to_string_lossy() {
-                "-h" | "--help" => return Ok(None),
-                "--tombstones" => plan.has_tombstones = true,
-                "--dir" => plan.dir = args.next().ok_or("--dir needs a directory")?.into(),
-                option if option.starts_with('-') => {
-                    let (name, value) =
-                        name_and_value(option, || Some(args.next()?.to_string_lossy().into()));
-                    nodes_before_uses = if name == "--for" { plan.nodes.len() } else { 0 };
-                    plan.set(name, value)?;
-                }
-                word if value::listed(&[word]).any(|word| Use::parse(word).is_ok()) => {
-                    return Err(format!(
-                        "{word:?} is no address: write --for sessions,pages,queues without spaces"
-                    ));
-                }
-                // It may be a mistyped use.
-                word if !plan.nodes.is_empty() && plan.nodes.len() == nodes_before_uses => {
-                    return Err(format!(
-                        "write the addresses before or after --for, and its uses without spaces: {word:?}"
-                    ));
-                }
-                list => {
-                    for word in value::listed(&[list]) {
-                        plan.nodes.push(Machine::parse(plan.nodes.len() + 1, word)?);
-                    }
-                }
-            }
+        for word in value::listed(&[&options.uses.join(",")]) {
+            plan.uses.insert(Use::parse(word)?);
         }
         if plan.uses.is_empty() {
-            plan.uses.extend(Use::DEFAULT);
+            return Err("--for needs a value".into());
         }
-        plan.dir = std::path::absolute(&plan.dir).map_err(|error| format!("--dir: {error}"))?;
-        plan.check().map(|()| Some(plan))
-    }
-
-    fn set(&mut self, name: &str, value: String) -> Result<(), String> {
-        match name {
-            "--for" | "--memory" if value.is_empty() => return Err(format!("{name} needs a value")),
-            "--for" => {
-                for word in value::listed(&[&value]) {
-                    self.uses.insert(Use::parse(word)?);
-                }
-            }
-            "--memory"
-                if Config::default()
-                    .set("maxmemory", &value)
-                    .is_ok_and(|it| it.size(id::MAXMEMORY) >= MIN_MEMORY) =>
-            {
-                self.memory = Some(value)
-            }
-            "--memory" => {
+        let places = |id| matches.indices_of(id).into_iter().flatten();
+        for (list, place) in options.nodes.iter().zip(places("nodes")) {
+            if value::listed(&[list]).any(|word| Use::parse(word).is_ok()) {
                 return Err(format!(
-                    "--memory takes a size such as 4gb or 75%, and at least 32mb, not {value:?}"
+                    "{list:?} is no address: write --for sessions,pages,queues without spaces"
                 ));
             }
-            "--dir" => self.dir = value.into(),
-            _ => return Err(format!("unknown option {name:?}: see 'shoal init --help'")),
+            // It may be a mistyped use.
+            if !plan.nodes.is_empty() && places("uses").any(|of_uses| of_uses + 1 == place) {
+                return Err(format!(
+                    "write the addresses before or after --for, and its uses without spaces: {list:?}"
+                ));
+            }
+            for word in value::listed(&[list]) {
+                plan.nodes.push(Machine::parse(plan.nodes.len() + 1, word)?);
+            }
         }
-        Ok(())
+        plan.check().map(|()| Some(plan))
     }
 
     fn check(&self) -> Result<(), String> {
@@ -294,7 +273,8 @@ mod tests {
             ("a b c --for cats", "not \"cats\""),
             ("a b c --memory lots", "a size"),
             ("a b c --for pages --tombstones", "a rule for sessions"),
-            ("a b c --for", "needs a value"),
+            ("a b c --for", "value is required"),
+            ("a b c --for=", "needs a value"),
             ("a b c --for sessions pages", "without spaces"),
             ("a b c --for sessions queus", "write the addresses before"),
             ("7001 7002 7003", "no address"),

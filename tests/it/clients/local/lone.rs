@@ -120,7 +120,7 @@ fn wrong_orders_and_arguments_are_named() {
     let taken = local.access(0).1.port().to_string();
     let cases: [(&[&str], &str); 9] = [
         (&["--nodes", "0"], "--nodes"),
-        (&["--shared"], "directory"),
+        (&["--shared"], "--shared <DIR>"),
         (&["--maxmemory", "much"], "maxmemory"),
         (&["--appendonly", "yes"], "`dir`"),
         (&["--daemonize", "yes"], "daemonize"),

@@ -65,10 +65,9 @@ pub fn subcommands() -> Vec<(String, String)> {
 /// The long options in the left column of the help.
 pub fn options(subcommand: &[&str]) -> Vec<String> {
     let help = help(subcommand);
-    let columns =
-        help.lines().filter(|line| line.starts_with("  -")).filter_map(|line| line.split("  ").nth(1));
-    let is_option = |word: &&str| word.starts_with("--") && word.to_lowercase() == *word;
-    columns.flat_map(str::split_whitespace).filter(is_option).map(String::from).collect()
+    let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
+    let words = lines.filter_map(|line| line.split("  ").next()).flat_map(|column| column.split([' ', '[']));
+    words.filter(|word| word.starts_with("--") && word.to_lowercase() == *word).map(String::from).collect()
 }
 
 fn values(row: &Row) -> Option<String> {
