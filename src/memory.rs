@@ -25,9 +25,9 @@ mod limit;
 mod line;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
-mod pledge;
 mod reserve;
 mod room;
+mod unallocated;
 mod upload;
 
 pub(crate) use self::mimalloc::Heap;
@@ -42,13 +42,13 @@ pub(crate) use doubling::{list_growth, table_growth};
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
-pub(crate) use line::{Line, Standing, Verdict};
-pub(crate) use pledge::{Earmark, Pledge};
+pub(crate) use line::{Line, Precedence, Verdict};
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
 pub use room::has_room;
 pub(crate) use room::{Copies, For, fits, may_copy, room};
+pub(crate) use unallocated::{Earmark, Unallocated};
 pub(crate) use upload::Upload;
 
 use crossbeam::utils::CachePadded;

@@ -36,7 +36,7 @@ pub(super) enum Outcome {
 }
 
 /// How the wait for a value ends.
-enum Claim<T> {
+enum Waited<T> {
     Found(T),
     /// The caller has to compute it. Without the lock, as in an outage, it must not store it.
     Missing(Option<Lock>),
@@ -90,22 +90,24 @@ impl Cache {
         let host = &self.named.host;
         let is_tolerated = |error: &Error| options.fails_open && error.is_outage();
         let mut turn = None;
-        let claim =
-            match host.within(options.max_wait, self.claim(key, codec, &options.tags, &mut turn)).await {
-                // The source of the value has the most to bear during an outage, so this node's callers still take turns.
-                // They queue apart from the computation that they may have given up on.
-                Err(error) if is_tolerated(&error) => {
-                    turn = None;
-                    let turn = turn.insert(self.named.fallbacks.take(key).await);
-                    inherit(turn, codec)?.map_or(Claim::Missing(None), Claim::Found)
-                }
-                claim => claim?,
-            };
-        let lock = match claim {
-            Claim::Found(value) => return Ok(value),
-            Claim::Missing(lock) => lock,
+        let waited = match host
+            .within(options.max_wait, self.find_or_lock(key, codec, &options.tags, &mut turn))
+            .await
+        {
+            // The source of the value has the most to bear during an outage, so this node's callers still take turns.
+            // They queue apart from the computation that they may have given up on.
+            Err(error) if is_tolerated(&error) => {
+                turn = None;
+                let turn = turn.insert(self.named.fallbacks.take(key).await);
+                inherit(turn, codec)?.map_or(Waited::Missing(None), Waited::Found)
+            }
+            waited => waited?,
         };
-        let turn = turn.expect("a value is claimed in a turn");
+        let lock = match waited {
+            Waited::Found(value) => return Ok(value),
+            Waited::Missing(lock) => lock,
+        };
+        let turn = turn.expect("a value is looked for in a turn");
         let _renewing = lock.as_ref().map(|lock| self.keep_renewing(lock));
         let early_waiters = turn.waiters();
         let computed =
@@ -131,30 +133,30 @@ impl Cache {
     }
 
     /// Waits until there is a value, or this caller is the one in the cluster to compute it. It then has its `turn`.
-    async fn claim<'a, T>(
+    async fn find_or_lock<'a, T>(
         &'a self,
         key: &'a [u8],
         codec: &impl Codec<T>,
         tags: &[String],
         turn: &mut Option<Turn<'a, Outcome>>,
-    ) -> Result<Claim<T>, Error> {
+    ) -> Result<Waited<T>, Error> {
         let decode = |bytes: &[u8]| Ok(codec.decode(bytes).ok());
         if let Some(value) = self.read(key, decode).await?.flatten() {
-            return Ok(Claim::Found(value));
+            return Ok(Waited::Found(value));
         }
         let turn = turn.insert(self.named.computations.take(key).await);
         if let Some(value) = inherit(turn, codec)? {
-            return Ok(Claim::Found(value));
+            return Ok(Waited::Found(value));
         }
         if turn.has_waited()
             && let Some(value) = self.read(key, decode).await?.flatten()
         {
-            return Ok(Claim::Found(value));
+            return Ok(Waited::Found(value));
         }
         let lock = self.acquire(key, self.lock_duration(), Duration::MAX, tags).await?;
         Ok(match lock.value.as_deref().and_then(|bytes| codec.decode(bytes).ok()) {
-            Some(value) => Claim::Found(value),
-            None => Claim::Missing(Some(lock)),
+            Some(value) => Waited::Found(value),
+            None => Waited::Missing(Some(lock)),
         })
     }
 

@@ -335,7 +335,7 @@ pub(crate) fn adopt_flush(state: &State, before: Option<&Agreed>, settings: &Agr
     if !state.cluster.is_gateway() || !is_new || latest.is_none_or(|it| it.starts_with(own.as_bytes())) {
         return true;
     }
-    state.scripts.try_claim().map(|_claim| flush(state)).is_some()
+    state.scripts.try_lock().map(|_script_lock| flush(state)).is_some()
 }
 
 /// SCRIPT KILL

@@ -129,7 +129,7 @@ impl Batches {
 
     /// Ready once a connection has input, or a seat is woken. Puts such seats into `woken`.
     fn poll_work(&self, task: &mut Context<'_>, woken: &mut Vec<usize>) -> Poll<()> {
-        if self.parking.has_guests() {
+        if self.parking.has_parked() {
             self.parking.poll_woken(task, woken);
         }
         if woken.is_empty() && self.waiting.borrow().is_empty() {
@@ -157,7 +157,7 @@ impl Batches {
 
     /// Parks a connection whose own task has run its turn; false if that task has to wait instead.
     pub(super) fn park(&self, connection: &Shared) -> bool {
-        let was_empty = !self.parking.has_guests();
+        let was_empty = !self.parking.has_parked();
         let is_parked = self.parking.park(connection);
         // The task of the batches does not listen to the seats while all are free.
         if let Some(waker) = (is_parked && was_empty).then(|| self.waker.take()).flatten() {

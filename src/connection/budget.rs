@@ -1,7 +1,7 @@
 //! A connection's part in the memory budget: its unsent replies (`memory/account.rs`) and its unfinished input (`memory/upload.rs`).
 
 use super::Connection;
-use crate::memory::{Line, Standing};
+use crate::memory::{Line, Precedence};
 use crate::state::clients::limits;
 use crate::worker::codec::Turn;
 use std::rc::Rc;
@@ -39,23 +39,23 @@ impl Connection {
 
     /// Waits until more input may be read, or there is mail.
     pub(super) async fn await_upload(&self) {
-        let is_over = |standing: &mut _| self.client.shared.has_mail() || self.upload.may_grow(standing);
+        let is_over = |precedence: &mut _| self.client.shared.has_mail() || self.upload.may_grow(precedence);
         self.worker.await_memory(Line::Upload, is_over).await;
     }
 
     /// Has its next request wait in `line`, and run once it gets its memory. Returns how that turn has ended.
     pub(super) async fn await_memory(&mut self, line: Line) -> Turn {
         let (worker, mut turn) = (Rc::clone(&self.worker), Turn::Reserved);
-        let is_over = |standing, task: &mut Context<'_>| loop {
+        let is_over = |precedence, task: &mut Context<'_>| loop {
             // Its earlier replies may be what the first in line waits for.
             let may_send = !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready();
-            if standing == Standing::Behind && !may_send && !self.client.shared.has_mail() {
+            if precedence == Precedence::Behind && !may_send && !self.client.shared.has_mail() {
                 return false;
             }
-            self.client.request.standing = standing;
+            self.client.request.precedence = precedence;
             turn = self.turn();
             let request = &mut self.client.request;
-            if turn != Turn::Reserved || request.standing != standing || request.line != Some(line) {
+            if turn != Turn::Reserved || request.precedence != precedence || request.line != Some(line) {
                 return true;
             }
             request.line = None;
@@ -64,8 +64,8 @@ impl Connection {
             }
         };
         worker.stand_in(line, is_over).await;
-        if let standing @ Standing::First(..) = &mut self.client.request.standing {
-            *standing = Standing::Passed;
+        if let precedence @ Precedence::First(..) = &mut self.client.request.precedence {
+            *precedence = Precedence::Passed;
         }
         turn
     }

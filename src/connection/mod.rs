@@ -37,7 +37,7 @@ pub(crate) use moving::Traveller;
 use crate::engine::client::job::BackgroundJob;
 use crate::engine::client::{Blocked, Caller, Client, Ending, Login};
 use crate::engine::run::blocking;
-use crate::memory::{self, Standing};
+use crate::memory::{self, Precedence};
 use crate::os;
 use crate::persistence;
 use crate::routing::flight::Flight;
@@ -202,7 +202,7 @@ impl Connection {
 
     /// Serves the connection until it ends.
     pub fn serve(self, batches: Rc<Batches>) -> impl Future<Output = ()> {
-        self.serve_or_pass_on(batches, |_| unreachable!("it has no address"))
+        self.serve_or_pass_on(batches, |_| unreachable!("it has no affinity"))
     }
 
     /// [`Connection::serve`], which calls `pass_on` if the connection has to move.
@@ -283,7 +283,7 @@ impl Connection {
         if !matches!(event, Event::Readable) {
             return Poll::Ready(event);
         }
-        if !connection.upload.may_grow(&mut Standing::Behind)
+        if !connection.upload.may_grow(&mut Precedence::Behind)
             && connection.output.is_empty()
             && !connection.waits()
         {
@@ -357,7 +357,7 @@ impl Connection {
                     Box::pin(network::released(&self.worker.state)).await;
                 }
                 Turn::AwaitNodes => {
-                    self.client.request.standing = Standing::Behind;
+                    self.client.request.precedence = Precedence::Behind;
                     // More input may arrive meanwhile.
                     self.client.request.horizon = None;
                     let after = self.after;
@@ -379,7 +379,7 @@ impl Connection {
         }
         self.client.request.horizon = None;
         if turn != Turn::OnStack {
-            self.client.request.standing = Standing::Behind;
+            self.client.request.precedence = Precedence::Behind;
         }
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked

@@ -9,7 +9,7 @@ use super::{Batches, Connection, pipe};
 use crate::engine::client::Client;
 use crate::engine::client::screening::Screening;
 use crate::memory::Upload;
-use crate::state::cluster::gathering::{Address, Doubt};
+use crate::state::cluster::gathering::{Affinity, Doubt};
 use crate::state::{State, unix_ms};
 use crate::worker::codec::{Codec, Protocol, Turn};
 use shoal_protocol::resp::Output;
@@ -25,7 +25,7 @@ const APART_MS: i64 = 1000;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Whereabouts {
     /// `None` for one that never moves.
-    address: Option<Address>,
+    affinity: Option<Affinity>,
     /// The number of hosts under which it is in its place. `None` if it has to look before its next request.
     settled_under: Option<u16>,
     apart_until_ms: i64,
@@ -84,8 +84,8 @@ impl Traveller {
 
 impl Connection {
     /// Lets it move.
-    pub(crate) fn with_address(mut self, address: Address) -> Connection {
-        self.whereabouts.address = Some(address);
+    pub(crate) fn with_affinity(mut self, affinity: Affinity) -> Connection {
+        self.whereabouts.affinity = Some(affinity);
         self
     }
 
@@ -121,16 +121,16 @@ impl Connection {
 
     /// Prepares it for its worker, and returns that unless it is this one.
     fn take_place(&mut self, hosts: usize, is_apart: bool) -> Option<usize> {
-        let address = self.whereabouts.address.filter(|_| self.session.is_none());
+        let affinity = self.whereabouts.affinity.filter(|_| self.session.is_none());
         self.client.screening = match self.client.screening {
-            _ if address.is_none() || hosts == 0 => Screening::Off,
+            _ if affinity.is_none() || hosts == 0 => Screening::Off,
             _ if !is_apart => Screening::AtHost,
             apart @ Screening::Apart(_) => apart,
             _ => Screening::Apart(None),
         };
         self.whereabouts.settled_under =
             (!matches!(self.client.screening, Screening::Apart(_))).then_some(hosts as u16);
-        Some(self.worker.state.cluster.gathering.worker_of(address?, hosts, is_apart))
+        Some(self.worker.state.cluster.gathering.worker_of(affinity?, hosts, is_apart))
             .filter(|to| *to != self.worker.index)
     }
 

@@ -48,10 +48,10 @@ pub(super) struct Parking {
 
 struct Seat {
     waker: Waker,
-    guest: Option<Guest>,
+    parked: Option<Parked>,
 }
 
-struct Guest {
+struct Parked {
     connection: Shared,
     flight: Option<Flight>,
     /// The version of the map that its requests were routed by, and the number of sweeps before it came.
@@ -59,7 +59,7 @@ struct Guest {
     sweeps: u64,
 }
 
-/// The seats whose guests may have got what they wait for. Any thread may add one.
+/// The seats whose connections may have got what they wait for. Any thread may add one.
 #[derive(Default)]
 struct Woken {
     seats: Mutex<Vec<usize>>,
@@ -97,19 +97,19 @@ impl Parking {
         let (mut seats, worker) = (self.seats.borrow_mut(), Rc::clone(&own.worker));
         let at = self.free.borrow_mut().pop().unwrap_or_else(|| {
             let waker = Arc::new(SeatWaker { seat: seats.len(), woken: Arc::clone(&self.woken) });
-            seats.push(Seat { waker: waker.into(), guest: None });
+            seats.push(Seat { waker: waker.into(), parked: None });
             seats.len() - 1
         });
-        let Seat { waker, guest } = &mut seats[at];
+        let Seat { waker, parked } = &mut seats[at];
         let has_forwarded = !own.client.pipeline.forwarded.is_empty();
-        let guest = guest.insert(Guest {
+        let parked = parked.insert(Parked {
             connection: Rc::clone(connection),
             flight: has_forwarded.then(|| Flight::begin(&worker, &own.client)),
             version: own.client.pipeline.routed_under,
             sweeps: self.sweeps.get(),
         });
         (own.is_joined, own.next, own.client.stopwatch.has_waited) = (true, None, true);
-        if own.poll_parked(&mut guest.flight, waker).is_ready() {
+        if own.poll_parked(&mut parked.flight, waker).is_ready() {
             waker.wake_by_ref();
         }
         let scratch = &mut worker.buffers.borrow_mut().output;
@@ -127,7 +127,7 @@ impl Parking {
 
     /// Whether any connection is parked.
     #[inline]
-    pub(super) fn has_guests(&self) -> bool {
+    pub(super) fn has_parked(&self) -> bool {
         self.taken.get() > 0
     }
 
@@ -137,23 +137,23 @@ impl Parking {
         std::mem::swap(&mut *self.woken.seats.lock(), seats);
     }
 
-    /// Looks at the guest of seat `at`. If it waits no longer, returns it with the end of its turn; its short replies are not
+    /// Looks at the connection in seat `at`. If it waits no longer, returns it with the end of its turn; its short replies are not
     /// sent but appended to `held`.
     pub(super) fn resume(&self, at: usize, held: &mut Vec<u8>) -> Option<(Shared, Turn)> {
         let mut seats = self.seats.borrow_mut();
         // The waker of a seat may outlive it.
         let seat = seats.get_mut(at)?;
-        let guest = seat.guest.as_mut()?;
-        let connection = Rc::clone(&guest.connection);
+        let parked = seat.parked.as_mut()?;
+        let connection = Rc::clone(&parked.connection);
         let mut own = connection.borrow_mut();
-        let turn = match own.poll_parked(&mut guest.flight, &seat.waker) {
+        let turn = match own.poll_parked(&mut parked.flight, &seat.waker) {
             Poll::Pending => return None,
             Poll::Ready(true) => {
                 // As in a command, a panic ends only this connection.
-                let complete = || self.complete(&mut own, &mut guest.flight, held);
+                let complete = || self.complete(&mut own, &mut parked.flight, held);
                 catch_unwind(AssertUnwindSafe(complete)).unwrap_or_else(|_| own.lose())
             }
-            Poll::Ready(false) => own.take_over(guest.flight.take()),
+            Poll::Ready(false) => own.take_over(parked.flight.take()),
         };
         drop(own);
         self.vacate(at, seat);
@@ -175,7 +175,7 @@ impl Parking {
     }
 
     fn vacate(&self, at: usize, seat: &mut Seat) {
-        seat.guest = None;
+        seat.parked = None;
         self.free.borrow_mut().push(at);
         self.taken.set(self.taken.get() - 1);
     }
@@ -184,16 +184,17 @@ impl Parking {
     pub(super) async fn sweep(&self, cluster: &Cluster) {
         let mut seen = cluster.version();
         loop {
-            if !self.is_used.replace(false) && !self.has_guests() {
+            if !self.is_used.replace(false) && !self.has_parked() {
                 self.free_memory();
                 self.used.notified().await;
             }
             let is_due = tokio::time::timeout(SWEEP_INTERVAL, cluster.newer(seen)).await.is_err();
             seen = cluster.version();
             self.sweeps.set(self.sweeps.get() + u64::from(is_due));
-            let is_over = |guest: &mut Guest| guest.version != seen || guest.sweeps + 1 < self.sweeps.get();
+            let is_over =
+                |parked: &mut Parked| parked.version != seen || parked.sweeps + 1 < self.sweeps.get();
             for (at, seat) in self.seats.borrow_mut().iter_mut().enumerate() {
-                if let Some(Guest { connection, flight, .. }) = seat.guest.take_if(is_over) {
+                if let Some(Parked { connection, flight, .. }) = seat.parked.take_if(is_over) {
                     self.vacate(at, seat);
                     let mut connection = connection.borrow_mut();
                     let turn = connection.take_over(flight);
@@ -203,7 +204,7 @@ impl Parking {
         }
     }
 
-    /// Frees what is kept for further guests, while there are none.
+    /// Frees what is kept for further connections, while there are none.
     fn free_memory(&self) {
         drop((self.seats.take(), self.free.take(), self.spares.take()));
         self.woken.seats.lock().clear();

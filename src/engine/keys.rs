@@ -5,7 +5,7 @@
 //! and publishes keyspace events. Functions that take a key use the connection's current database.
 //!
 //! Invariant: every key accessed lies in a held partition, as the key specifications of the command's row
-//! ensure. A script that has the claim outside any cluster may access further keys; their partitions are locked on the
+//! ensure. A script that has the script lock outside any cluster may access further keys; their partitions are locked on the
 //! way.
 
 pub(crate) mod access;
@@ -147,7 +147,7 @@ pub struct Keys<'a> {
     routed: Routed,
     /// The index of the one accessed last.
     at: usize,
-    /// Whether an access may lock a further partition. Only the script with the claim may.
+    /// Whether an access may lock a further partition. Only the script with the script lock may.
     may_lock_more: bool,
     /// Whether all keys lie in the only partition that is held.
     is_pinned: bool,

@@ -9,7 +9,7 @@ mod finding;
 mod reports;
 
 use super::sponsoring::updates::{Known, Update};
-use super::sponsoring::{Figures, Grant, Wanted};
+use super::sponsoring::{Figures, Sponsorship, Wanted};
 use super::{Failure, Membership, POLL_INTERVAL, decode, encode, kind, news};
 use crate::broadcast::load;
 use crate::cluster::consensus::Voters;
@@ -135,7 +135,7 @@ impl Membership {
     }
 
     /// Asks `node` for a lease. Returns it, the time of the request, and the answer.
-    async fn request_grant(self: Rc<Self>, node: NodeId) -> (NodeId, u64, Result<Grant, Failure>) {
+    async fn request_grant(self: Rc<Self>, node: NodeId) -> (NodeId, u64, Result<Sponsorship, Failure>) {
         let (cluster, asked_ns) = (&self.state.cluster, self.now_ns());
         let wanted = Wanted {
             known: Known::of(&cluster.map()),
@@ -143,7 +143,7 @@ impl Membership {
             wants_figures: asked_ns - self.heard.figures_ns.get() >= FIGURES_NS,
         };
         let asking = async { decode(&self.ask(node, kind::SPONSOR, &encode(&wanted)?).await?) };
-        let answer: Result<Grant, Failure> = asking.await;
+        let answer: Result<Sponsorship, Failure> = asking.await;
         if answer.is_ok() {
             self.heard.answer_ns.set(self.now_ns());
             cluster.contact.reached(node);
@@ -152,7 +152,7 @@ impl Membership {
     }
 
     /// Takes in the answer to a request at `asked_ns`. Returns the length of its lease.
-    async fn take_grant(self: &Rc<Self>, grant: Grant, asked_ns: u64) -> Result<Duration, Failure> {
+    async fn take_grant(self: &Rc<Self>, grant: Sponsorship, asked_ns: u64) -> Result<Duration, Failure> {
         let cluster = &self.state.cluster;
         if let Some(time_ns) = grant.time_ns {
             self.state.borrow_time(time_ns, asked_ns);

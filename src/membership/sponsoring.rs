@@ -40,7 +40,7 @@ pub(super) struct Wanted {
 
 /// The answer to [`Wanted`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Grant {
+pub(super) struct Sponsorship {
     /// The length of the lease in ns, counted from the request, or why there is none.
     pub(super) lease_ns: Result<u64, String>,
     /// The version of the member's map. The lease holds only with the users of this map, or a later one.
@@ -92,7 +92,7 @@ impl Membership {
         // Whoever changes the users after this waits for the lease above.
         let map = cluster.map();
         let update = self.encoded.borrow_mut().updates.since(&wanted.known, &map)?;
-        encode(&Grant {
+        encode(&Sponsorship {
             lease_ns,
             version: map.version,
             update: ByteBuf::from(update),

@@ -9,7 +9,7 @@
 //!
 //! Invariant: an account of few bytes is empty, so that small requests write to nothing that workers share.
 
-use super::line::{self, Line, Standing, Verdict};
+use super::line::{self, Line, Precedence, Verdict};
 use super::reserve::{USED_UP, note_pressure};
 use super::room::measure_before;
 use super::{ALWAYS_ALLOWED, Copies, For, SMALL_BYTES, bytes_aside, room};
@@ -83,7 +83,7 @@ impl Account {
     }
 
     /// Books `bytes` for a new request, if it is its turn.
-    pub(crate) fn book_in_turn(&mut self, bytes: usize, standing: &mut Standing) -> Verdict {
+    pub(crate) fn book_in_turn(&mut self, bytes: usize, precedence: &mut Precedence) -> Verdict {
         measure_before(bytes);
         let room = room(For::Work);
         if bytes > room.saturating_add(HELD.load(Relaxed)) {
@@ -93,17 +93,17 @@ impl Account {
             tolerate_if(is_stuck);
             if is_stuck { self.book(bytes, room) } else { self.book_within_budget(bytes) }
         };
-        Line::Book.ask(standing, book)
+        Line::Book.ask(precedence, book)
     }
 
     /// Holds the memory for replies of about `bytes`; false if the request has to wait.
     /// Whether the replies fit at all shows when they are written.
-    pub(crate) fn expect_in_turn(&mut self, bytes: usize, standing: &mut Standing) -> bool {
+    pub(crate) fn expect_in_turn(&mut self, bytes: usize, precedence: &mut Precedence) -> bool {
         let may_begin = |is_stuck| {
             tolerate_if(is_stuck);
             HELD.load(Relaxed) <= most_held()
         };
-        let is_admitted = self.held > 0 || Line::Hold.ask(standing, may_begin) == Verdict::Admitted;
+        let is_admitted = self.held > 0 || Line::Hold.ask(precedence, may_begin) == Verdict::Admitted;
         if is_admitted {
             self.expect(bytes);
         }
@@ -114,7 +114,7 @@ impl Account {
     pub(crate) fn try_expect(&mut self, bytes: usize) -> bool {
         let is_covered = self.held >= Copies::Reply.of(bytes).min(budget());
         let may_grow = is_covered || HELD.load(Relaxed).saturating_sub(self.held) <= most_held();
-        may_grow && self.expect_in_turn(bytes, &mut Standing::Behind)
+        may_grow && self.expect_in_turn(bytes, &mut Precedence::Behind)
     }
 
     /// Holds the memory for replies of about `bytes`, whatever others have.

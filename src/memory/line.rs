@@ -30,7 +30,7 @@ pub(crate) enum Line {
 
 /// Where a request stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Standing {
+pub(crate) enum Precedence {
     /// Behind all that wait.
     #[default]
     Behind,
@@ -64,8 +64,8 @@ impl Line {
     }
 
     /// Lets a request try to `take` its memory, if it is its turn. `take` is told whether the line is stuck.
-    pub(super) fn ask(self, standing: &mut Standing, take: impl FnOnce(bool) -> bool) -> Verdict {
-        self.queue().ask(self, standing, uptime_ns(), take)
+    pub(super) fn ask(self, precedence: &mut Precedence, take: impl FnOnce(bool) -> bool) -> Verdict {
+        self.queue().ask(self, precedence, uptime_ns(), take)
     }
 }
 
@@ -84,11 +84,11 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     /// Where it stands. The `task` is woken whenever it is the first and should ask.
-    pub(crate) fn standing(&self, task: &Context<'_>) -> Standing {
+    pub(crate) fn precedence(&self, task: &Context<'_>) -> Precedence {
         let waiters = &mut self.queue.inner.lock().waiters;
         waiters.insert(self.number, task.waker().clone());
         let is_first = waiters.keys().next() == Some(&self.number);
-        if is_first { Standing::First(self.line, self.since_ns) } else { Standing::Behind }
+        if is_first { Precedence::First(self.line, self.since_ns) } else { Precedence::Behind }
     }
 }
 
@@ -135,13 +135,13 @@ impl Queue {
     fn ask(
         &self,
         line: Line,
-        standing: &mut Standing,
+        precedence: &mut Precedence,
         now_ns: u64,
         take: impl FnOnce(bool) -> bool,
     ) -> Verdict {
-        let first_since_ns = match *standing {
-            Standing::Behind if self.has_waiters.load(SeqCst) => return Verdict::Wait,
-            Standing::First(own, since_ns) if own == line => Some(since_ns),
+        let first_since_ns = match *precedence {
+            Precedence::Behind if self.has_waiters.load(SeqCst) => return Verdict::Wait,
+            Precedence::First(own, since_ns) if own == line => Some(since_ns),
             _ => None,
         };
         let still_ns = first_since_ns
@@ -151,7 +151,7 @@ impl Queue {
         }
         if first_since_ns.is_some() {
             self.inner.lock().moved_ns = now_ns;
-            *standing = Standing::Passed;
+            *precedence = Precedence::Passed;
         }
         Verdict::Admitted
     }
@@ -184,25 +184,25 @@ mod tests {
     #[test]
     fn a_waiter_is_woken_when_those_before_it_have_left_and_no_newcomer_overtakes_it() {
         static QUEUE: Queue = Queue::new();
-        let ask = |mut standing| QUEUE.ask(Line::Book, &mut standing, 0, |_| true);
+        let ask = |mut precedence| QUEUE.ask(Line::Book, &mut precedence, 0, |_| true);
         let [first, second, third] = [1, 2, 3].map(|ms| QUEUE.join(Line::Book, ms * MS));
         let woken = Arc::<Woken>::default();
         let waker = Waker::from(Arc::clone(&woken));
-        let standing = || third.standing(&Context::from_waker(&waker));
-        assert_eq!([standing(), Standing::Passed].map(ask), [Verdict::Wait, Verdict::Admitted]);
+        let precedence = || third.precedence(&Context::from_waker(&waker));
+        assert_eq!([precedence(), Precedence::Passed].map(ask), [Verdict::Wait, Verdict::Admitted]);
         drop(second);
         QUEUE.wake_first();
-        assert_eq!((woken.0.load(SeqCst), standing()), (false, Standing::Behind));
+        assert_eq!((woken.0.load(SeqCst), precedence()), (false, Precedence::Behind));
         drop(first);
-        assert_eq!((woken.0.load(SeqCst), standing()), (true, Standing::First(Line::Book, 3 * MS)));
-        assert_eq!([Standing::Behind, standing()].map(ask), [Verdict::Wait, Verdict::Admitted]);
+        assert_eq!((woken.0.load(SeqCst), precedence()), (true, Precedence::First(Line::Book, 3 * MS)));
+        assert_eq!([Precedence::Behind, precedence()].map(ask), [Verdict::Wait, Verdict::Admitted]);
         drop(third);
-        assert_eq!(ask(Standing::Behind), Verdict::Admitted);
+        assert_eq!(ask(Precedence::Behind), Verdict::Admitted);
     }
 
     /// What the first in line is told at this time, if it has waited from the start.
     fn ask_at(queue: &Queue, ms: u64, take: fn(bool) -> bool) -> Verdict {
-        queue.ask(Line::Book, &mut Standing::First(Line::Book, 0), ms * MS, take)
+        queue.ask(Line::Book, &mut Precedence::First(Line::Book, 0), ms * MS, take)
     }
 
     #[test]

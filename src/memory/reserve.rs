@@ -16,7 +16,7 @@
 //! its sources were disjoint. The slow log, ACL LOG and `stats detail` stop growing at the reserve.
 
 use super::limit::allowed;
-use super::pledge::pledged;
+use super::unallocated::unallocated;
 use super::{For, allocated, room, used};
 use crossbeam::utils::CachePadded;
 use std::sync::atomic::Ordering::Relaxed;
@@ -90,7 +90,7 @@ pub(super) fn measure_waste() {
     }
     if let Some(footprint) = crate::process::footprint() {
         let unmappable = allowed().saturating_sub(footprint.mappable.saturating_sub(SEGMENT_BYTES));
-        let in_use = used().saturating_sub(pledged());
+        let in_use = used().saturating_sub(unallocated());
         WASTE.store(footprint.resident.max(unmappable).saturating_sub(in_use), Relaxed);
         MEASURED_AT.store(used(), Relaxed);
     }

@@ -4,7 +4,7 @@
 //! them one at a time, and TCP holds the other clients back. They have a sum of their own, as they go on to wait for accounts.
 
 use super::account::{SMALL_REPLY_BYTES, budget};
-use super::line::{self, Line, Standing, Verdict};
+use super::line::{self, Line, Precedence, Verdict};
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
@@ -57,14 +57,14 @@ impl Upload {
 
     /// Whether more of it may be read now.
     #[inline]
-    pub(crate) fn may_grow(&self, standing: &mut Standing) -> bool {
+    pub(crate) fn may_grow(&self, precedence: &mut Precedence) -> bool {
         self.bytes == 0
             || BYTES.load(Relaxed).saturating_sub(self.bytes) <= budget()
-            || self.takes_turn(standing)
+            || self.takes_turn(precedence)
     }
 
     #[cold]
-    fn takes_turn(&self, standing: &mut Standing) -> bool {
+    fn takes_turn(&self, precedence: &mut Precedence) -> bool {
         let (turn, now_ns) = (&mut *TURN.lock(), uptime_ns());
         turn.take_if(|turn| now_ns > turn.began_ns + LONGEST_TURN_NS);
         if let Some(turn) = turn.as_mut().filter(|turn| turn.client == self.client) {
@@ -74,7 +74,7 @@ impl Upload {
         // Complete requests would pile up if they were read faster than they can begin.
         let is_free =
             turn.as_ref().is_none_or(|turn| now_ns > turn.read_ns + SILENCE_NS) && !Line::Book.has_waiters();
-        let is_next = Line::Upload.ask(standing, |_| is_free) == Verdict::Admitted;
+        let is_next = Line::Upload.ask(precedence, |_| is_free) == Verdict::Admitted;
         if is_next {
             *turn = Some(Turn { client: self.client, began_ns: now_ns, read_ns: now_ns });
         }

@@ -21,7 +21,7 @@ use crate::config::{Config, id};
 use crate::error::Error;
 use crate::membership;
 use crate::os::{self, Signal};
-use crate::persistence::{self, claim, stop};
+use crate::persistence::{self, snapshot_lock, stop};
 use crate::replication::eviction;
 use crate::routing::network;
 use crate::server::jobs::{self, Job, Jobs};
@@ -115,12 +115,12 @@ impl Node {
         let (state, tls) = check::load(config, workers)?;
         let state = Arc::new(state);
         // Before any port is open, so that nobody takes a node that is refused for one that runs.
-        let claim = claim::at_start(&state.config).map_err(Error::Conflict)?;
+        let locked = snapshot_lock::at_start(&state.config).map_err(Error::Conflict)?;
         // The ports come first: if another node has them, the Unix sockets are its own, too.
         let listeners = Arc::new(Listeners::new(workers));
         listeners.move_to(listeners.open(&state.config, |_| true)?);
         let (sockets, unix_paths) = open_unix_sockets(&state.config, workers)?;
-        claim::adopt(&state, claim);
+        snapshot_lock::adopt(&state, locked);
         if !crate::memory::is_dedicated() {
             state.usage.embed();
         }

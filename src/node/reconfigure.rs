@@ -4,7 +4,7 @@ use super::log;
 use crate::config::optional::{HAS_TLS, NO_TLS};
 use crate::config::table::Id;
 use crate::config::{Config, ConfigChange, id, passwords};
-use crate::persistence::claim;
+use crate::persistence::snapshot_lock;
 use crate::server::listeners::{Listeners, Unavailable};
 use crate::server::tls;
 use crate::state::{State, unix_ms};
@@ -38,8 +38,9 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
     let of_snapshot = [id::DIR, id::DBFILENAME, id::SAVE, id::UPSTREAM, id::UPSTREAM_MODE]
         .into_iter()
         .find(|id| change.touches(*id));
-    let claimed = of_snapshot.map(|directive| claim::after_change(state).map_err(|why| (directive, why)));
-    let claimed = claimed.transpose()?;
+    let locked =
+        of_snapshot.map(|directive| snapshot_lock::after_change(state).map_err(|why| (directive, why)));
+    let locked = locked.transpose()?;
     let of_log = [id::APPENDONLY, id::SAVE].into_iter().find(|id| change.touches(*id));
     // A member that cannot follow its cluster learns from the writer that its disk fails, and hands its partitions over.
     if let Some(directive) = of_log.filter(|_| state.wants_log() && !change.is_adopted) {
@@ -114,8 +115,8 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         // The next start looks for it in the new directory.
         state.log.start_over();
     }
-    if let Some(claimed) = claimed {
-        claim::adopt(state, claimed);
+    if let Some(locked) = locked {
+        snapshot_lock::adopt(state, locked);
     }
     if let Some(connector) = for_upstreams {
         *state.upstreams.tls.write() = connector;

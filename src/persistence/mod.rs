@@ -7,7 +7,6 @@
 //! snapshots are backups. It starts from one only if it has no newer log.
 
 pub(crate) mod aside;
-pub(crate) mod claim;
 mod complete;
 mod coordinator;
 pub(crate) mod export;
@@ -28,6 +27,7 @@ pub(crate) mod settings;
 #[doc(hidden)]
 pub mod simulated;
 pub(crate) mod snapshot;
+pub(crate) mod snapshot_lock;
 pub(crate) mod spool;
 pub(crate) mod start;
 pub(crate) mod stop;

@@ -159,7 +159,7 @@ impl PendingRequest<'_> {
         let bytes = memory::guess_replies(bytes, count);
         let began = Instant::now();
         let is_over =
-            |standing: &mut _| shared.has_given_up() || request.account.expect_in_turn(bytes, standing);
+            |precedence: &mut _| shared.has_given_up() || request.account.expect_in_turn(bytes, precedence);
         self.worker.await_memory(Line::Hold, is_over).await;
         self.until += began.elapsed();
     }

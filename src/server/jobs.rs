@@ -7,7 +7,7 @@ use crate::broadcast::survey;
 use crate::cluster::link::Connection;
 use crate::connection::{self, Batches, Traveller};
 use crate::replication::sender;
-use crate::state::cluster::gathering::{Address, Gathering};
+use crate::state::cluster::gathering::{Affinity, Gathering};
 use crate::state::replication::ReplicationStream;
 use crate::transport::{data, relay};
 use crate::worker::tasks::spawn_local;
@@ -81,7 +81,7 @@ impl Jobs {
     /// Assigns a client to a worker; false if the worker has stopped.
     pub(crate) fn welcome(self: &Arc<Self>, arrival: Arrival) -> bool {
         let seat = self.seat();
-        let worker = self.gathering.worker_of(seat.address, self.gathering.hosts(), false);
+        let worker = self.gathering.worker_of(seat.affinity, self.gathering.hosts(), false);
         self.workers[worker].send(Job::Client(arrival, seat)).is_ok()
     }
 
@@ -101,20 +101,20 @@ impl Jobs {
         let worker = (0..self.clients.len()).min_by_key(groups).unwrap_or_default();
         self.clients[worker].fetch_add(1, Ordering::Relaxed);
         let number = self.seated.fetch_add(1, Ordering::Relaxed) as u16;
-        Seat { jobs: Arc::clone(self), address: Address { home: worker as u16, number } }
+        Seat { jobs: Arc::clone(self), affinity: Affinity { home: worker as u16, number } }
     }
 }
 
 /// A client's home at a worker, released when dropped.
 pub(crate) struct Seat {
     jobs: Arc<Jobs>,
-    address: Address,
+    affinity: Affinity,
 }
 
 impl Seat {
     /// Serves its client's `connection` with these `batches`, until it ends or moves.
     pub(super) fn serve(self, batches: &Rc<Batches>, connection: connection::Connection) {
-        spawn_local(connection.with_address(self.address).serve_or_pass_on(
+        spawn_local(connection.with_affinity(self.affinity).serve_or_pass_on(
             Rc::clone(batches),
             move |traveller| {
                 Arc::clone(&self.jobs).give(traveller.to, Job::Moved(traveller, self));
@@ -125,7 +125,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.jobs.clients[usize::from(self.address.home)].fetch_sub(1, Ordering::Relaxed);
+        self.jobs.clients[usize::from(self.affinity.home)].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -163,10 +163,10 @@ mod tests {
     fn clients_sit_together_while_they_are_few_and_evenly_when_they_are_many() {
         let jobs = Arc::new(Jobs::new(3, Arc::default()).0);
         let mut seats: Vec<Seat> = (0..50).map(|_| jobs.seat()).collect();
-        let at: Vec<u16> = seats.iter().map(|seat| seat.address.home).collect();
+        let at: Vec<u16> = seats.iter().map(|seat| seat.affinity.home).collect();
         assert_eq!(at[..13], [0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 0]);
         assert_eq!([0, 1, 2].map(|worker| at.iter().filter(|&&w| w == worker).count()), [18, 16, 16]);
-        seats.retain(|seat| seat.address.home != 1);
-        assert_eq!(jobs.seat().address.home, 1);
+        seats.retain(|seat| seat.affinity.home != 1);
+        assert_eq!(jobs.seat().affinity.home, 1);
     }
 }

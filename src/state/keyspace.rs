@@ -3,7 +3,7 @@
 //! A command enters the partitions it needs, does its work, and leaves. One rule avoids deadlock: a thread
 //! that needs several partitions tries them all and, if one is taken, releases all and waits its turn
 //! (`state/sync/queue.rs`), or does without, if it merely looks ahead; a thread that holds one never waits for another.
-//! The exception is the one script that has the claim (`state/scripts.rs`): it may wait for any partition.
+//! The exception is the one script that has the script lock (`state/scripts.rs`): it may wait for any partition.
 
 pub mod access;
 pub(crate) mod events;
@@ -144,7 +144,7 @@ impl Keyspace {
         })
     }
 
-    /// Enters a partition for the script that has the claim, unless another script uses it for some milliseconds more.
+    /// Enters a partition for the script that has the script lock, unless another script uses it for some milliseconds more.
     pub(crate) fn enter_for_script(&self, partition: u8) -> Option<Guard<'_>> {
         retry(|failures| {
             let entered =
@@ -222,7 +222,7 @@ impl Keyspace {
     }
 
     /// Enters a partition, waiting for it. Only for callers that hold no partition, and for the script
-    /// that has the claim.
+    /// that has the script lock.
     pub fn enter(&self, partition: u8) -> Guard<'_> {
         self.glance(partition)
             .unwrap_or_else(|| retry(|failures| self.overtake(partition, failures >= YIELDS)))

@@ -4,7 +4,7 @@
 //! run on all workers at once. A script in a distributed transaction waits for other nodes in the middle of its run, so
 //! it borrows spare machines.
 //!
-//! One request at a time has the *claim*, which nobody waits for: it may wait for partitions while it holds others,
+//! One request at a time has the *script lock*, which nobody waits for: it may wait for partitions while it holds others,
 //! and change scripts and functions.
 
 use super::sync::read_mostly::ReadMostly;
@@ -83,7 +83,7 @@ struct Control {
 /// The node's scripts.
 #[derive(Default)]
 pub struct Scripts {
-    claimed: CachePadded<AtomicBool>,
+    is_locked: CachePadded<AtomicBool>,
     switches: Switches,
     unrestricted: AtomicBool,
     /// The scripts that have exceeded their time limit, the first one first.
@@ -109,11 +109,11 @@ pub struct Scripts {
 }
 
 /// The right to wait for partitions and to change scripts; released when dropped.
-pub struct Claim<'a>(&'a Scripts);
+pub struct ScriptLock<'a>(&'a Scripts);
 
-impl Drop for Claim<'_> {
+impl Drop for ScriptLock<'_> {
     fn drop(&mut self) {
-        self.0.claimed.store(false, Ordering::Release);
+        self.0.is_locked.store(false, Ordering::Release);
     }
 }
 
@@ -206,11 +206,11 @@ impl Scripts {
         }
     }
 
-    /// Takes the claim, if it is free.
+    /// Takes the script lock, if it is free.
     #[inline]
-    pub fn try_claim(&self) -> Option<Claim<'_>> {
-        let is_taken = self.claimed.load(Ordering::Relaxed) || self.claimed.swap(true, Ordering::Acquire);
-        (!is_taken).then(|| Claim(self))
+    pub fn try_lock(&self) -> Option<ScriptLock<'_>> {
+        let is_taken = self.is_locked.load(Ordering::Relaxed) || self.is_locked.swap(true, Ordering::Acquire);
+        (!is_taken).then(|| ScriptLock(self))
     }
 
     /// Identifies a script on this node, given the source, digest or name that it is called by.
@@ -299,7 +299,7 @@ impl Scripts {
         libraries
     }
 
-    /// The libraries of functions. Only copies of them run, and only the holder of the claim changes them.
+    /// The libraries of functions. Only copies of them run, and only the holder of the script lock changes them.
     pub fn functions(&self) -> MutexGuard<'_, Option<Libraries>> {
         self.main.functions.lock()
     }

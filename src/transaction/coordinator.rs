@@ -505,7 +505,7 @@ impl<'a> Coordinator<'a> {
         let scripts = &worker.state.scripts;
         let needs_claim = row.command.flags.has(flag::SCRIPT);
         let _claim = loop {
-            let claim = if needs_claim { scripts.try_claim() } else { None };
+            let claim = if needs_claim { scripts.try_lock() } else { None };
             if claim.is_some() == needs_claim && !run::would_wait_for_script(&worker.state, row.command) {
                 break claim;
             }

@@ -286,7 +286,7 @@ async fn find(state: &Arc<State>, pool: Rc<Pool>, fetch: &Arc<Fetch>) -> Outcome
             match found {
                 Ok(Ok(Some((entry, lifetime)))) => {
                     let is_full = fetch.check.is_none() && evict::has_no_room(state, fetch.db);
-                    if is_full || !fetch.claim_room(state, &entry) {
+                    if is_full || !fetch.take_room(state, &entry) {
                         return Outcome::Failed(Refusal::NoRoom);
                     }
                     return Outcome::Found(expiring(state, fetch, entry, lifetime, asked_ms));

@@ -1,7 +1,7 @@
 //! Waits for the memory budget of requests (`memory/account.rs`).
 
 use super::Worker;
-use crate::memory::{Line, Standing};
+use crate::memory::{Line, Precedence};
 use crate::state::clients::limits;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,9 +9,13 @@ use std::task::{Context, Poll};
 
 impl Worker {
     /// Waits in `line`, unless a request `is_admitted` at once. It must hold no locks.
-    pub(crate) async fn await_memory(&self, line: Line, mut is_admitted: impl FnMut(&mut Standing) -> bool) {
-        if !is_admitted(&mut Standing::Behind) {
-            self.stand_in(line, |mut standing, _| is_admitted(&mut standing)).await;
+    pub(crate) async fn await_memory(
+        &self,
+        line: Line,
+        mut is_admitted: impl FnMut(&mut Precedence) -> bool,
+    ) {
+        if !is_admitted(&mut Precedence::Behind) {
+            self.stand_in(line, |mut precedence, _| is_admitted(&mut precedence)).await;
         }
     }
 
@@ -19,12 +23,12 @@ impl Worker {
     pub(crate) async fn stand_in(
         &self,
         line: Line,
-        mut is_over: impl FnMut(Standing, &mut Context<'_>) -> bool,
+        mut is_over: impl FnMut(Precedence, &mut Context<'_>) -> bool,
     ) {
         self.state.clients.memory_waits.count.fetch_add(1, Relaxed);
         let ticket = line.join();
         poll_fn(|task| {
-            if is_over(ticket.standing(task), task) {
+            if is_over(ticket.precedence(task), task) {
                 return Poll::Ready(());
             }
             limits::close_stalled(&self.state, self.stats());

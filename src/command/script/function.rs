@@ -171,20 +171,20 @@ fn run_stateful(cx: &mut Cx, library: &Arc<Stateful>, args: Args, read_only: boo
     let (state, mut own) = (cx.state, Loans::default());
     let is_sharded = state.keyspace.sharding().home(cx.client.db).is_none();
     let stray = match cx.keys.loans() {
-        // A single node lets it wait for the claim, with which nothing has to be saved or undone.
-        Some(_) if !state.cluster.is_on() => Some(Stray::Claim),
+        // A single node lets it wait for the script lock, with which nothing has to be saved or undone.
+        Some(_) if !state.cluster.is_on() => Some(Stray::ScriptLock),
         Some(loans) => match borrow(state, loans, library, &args[1]) {
             Ok(Undo::Partial) if is_sharded => Some(Stray::Partition),
             // It must not meet a transaction halfway.
             Ok(Undo::Partial)
                 if !cx.keys.held().iter().all(|(_, held)| admits_visit(state, held, Mode::Write)) =>
             {
-                Some(Stray::Claim)
+                Some(Stray::ScriptLock)
             }
             Ok(_) => None,
-            Err(Busy) => Some(Stray::Claim),
+            Err(Busy) => Some(Stray::ScriptLock),
         },
-        None => lend(state, &mut own, library, &args[1]).err().map(|Busy| Stray::Claim),
+        None => lend(state, &mut own, library, &args[1]).err().map(|Busy| Stray::ScriptLock),
     };
     if let Some(stray) = stray {
         cx.keys.stray(stray);
@@ -302,9 +302,9 @@ pub(crate) fn load_saved(state: &State, source: &[u8], replaces: bool) -> Result
     loaded.map(drop).map_err(|error| format!("a function library: {}", String::from_utf8_lossy(error.text())))
 }
 
-/// The libraries of this node as settings for its cluster; `None` if the claim is taken.
+/// The libraries of this node as settings for its cluster; `None` if the script lock is taken.
 pub fn libraries(state: &State) -> Option<Settings> {
-    let _claim = state.scripts.try_claim()?;
+    let _script_lock = state.scripts.try_lock()?;
     let settings = codes(&state.scripts.functions());
     Some(settings.into_iter().map(|(name, code)| (Setting::Library(name), Some(code))).collect())
 }
@@ -314,10 +314,10 @@ fn codes(libraries: &Option<Libraries>) -> BTreeMap<String, Vec<u8>> {
     all.map(|(name, library)| (name.to_string(), library.code.to_vec())).collect_tree()
 }
 
-/// Replaces the libraries of this node with those agreed by the cluster; returns false if the claim is
+/// Replaces the libraries of this node with those agreed by the cluster; returns false if the script lock is
 /// taken.
 pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) -> bool {
-    let Some(_claim) = state.scripts.try_claim() else { return false };
+    let Some(_script_lock) = state.scripts.try_lock() else { return false };
     let mut libraries = state.scripts.functions();
     let present = codes(&libraries);
     let before: BTreeSet<(&str, &[u8])> =
@@ -368,7 +368,8 @@ pub(super) fn prepare(
 ) -> Result<Undo, Busy> {
     let mut libraries = state.scripts.copied_functions(spare);
     if libraries.is_none() {
-        let all = state.scripts.try_claim().map(|_claim| codes(&state.scripts.functions())).ok_or(Busy)?;
+        let all =
+            state.scripts.try_lock().map(|_script_lock| codes(&state.scripts.functions())).ok_or(Busy)?;
         *libraries = Some(load_all(&mut Clock::new(), all.iter().map(|(name, code)| (&**name, &**code))));
     }
     let library = stateful(state, &String::from_utf8_lossy(called));

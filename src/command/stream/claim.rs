@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// The values that XCLAIM sets for claimed entries.
-struct Claim {
+struct ClaimOptions {
     delivered_ms: i64,
     retries: Option<u64>,
     force: bool,
@@ -59,9 +59,9 @@ struct Claim {
     last_id: Option<StreamId>,
 }
 
-fn claim_options(args: Args, from: usize, now_ms: i64) -> Result<Claim, CmdError> {
+fn claim_options(args: Args, from: usize, now_ms: i64) -> Result<ClaimOptions, CmdError> {
     let mut claim =
-        Claim { delivered_ms: now_ms, retries: None, force: false, just_id: false, last_id: None };
+        ClaimOptions { delivered_ms: now_ms, retries: None, force: false, just_id: false, last_id: None };
     let number = |arg: &[u8], option: &str| {
         parse::int(arg)
             .map_err(|_| CmdError::with(format!("ERR Invalid {option} option argument for XCLAIM")))

@@ -92,7 +92,7 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
         // once.
         if may_reply_much(context, command, args) {
             let request = &mut context.client.request;
-            if !request.account.expect_in_turn(0, &mut request.standing) {
+            if !request.account.expect_in_turn(0, &mut request.precedence) {
                 return Ok(Some(Line::Hold));
             }
         }
@@ -123,7 +123,7 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
         return if fits { Ok(None) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
     let request = &mut context.client.request;
-    match request.account.book_in_turn(cost, &mut request.standing) {
+    match request.account.book_in_turn(cost, &mut request.precedence) {
         Verdict::Admitted => Ok(None),
         Verdict::Wait => Ok(Some(Line::Book)),
         Verdict::Never => Err(error::TAKES_TOO_MUCH.into()),

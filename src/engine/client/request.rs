@@ -52,7 +52,7 @@ pub struct InFlight {
     pub(crate) has_dropped_answer: bool,
     /// The line in which it has to wait for memory, and where it stands while its connection calls it.
     pub(crate) line: Option<crate::memory::Line>,
-    pub(crate) standing: crate::memory::Standing,
+    pub(crate) precedence: crate::memory::Precedence,
     /// The times at which a request of an import was first and last refused memory.
     pub(crate) import_wait_ns: Option<std::ops::Range<u64>>,
     /// Whether a request of an import has been refused for lack of memory. The importer sees that only at the end of

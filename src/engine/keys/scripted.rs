@@ -1,4 +1,4 @@
-//! The partitions of a script that runs in place: with the claim and outside a cluster it may lock more while it runs,
+//! The partitions of a script that runs in place: with the script lock and outside a cluster it may lock more while it runs,
 //! and it unlocks all of them during a pause.
 
 use super::{Keys, Located};
@@ -8,7 +8,7 @@ use crate::state::keyspace::partition::Partition;
 use crate::store::hasher::hash;
 
 impl<'a> Keys<'a> {
-    /// Allows accesses to lock further partitions, waiting for them. Only for the script with the claim; `known` is
+    /// Allows accesses to lock further partitions, waiting for them. Only for the script with the script lock; `known` is
     /// the version of the map under which it was sent.
     pub fn grow_as_needed(&mut self, known: u64) {
         self.may_lock_more = true;
@@ -35,7 +35,7 @@ impl<'a> Keys<'a> {
         self.index_of(partition).is_some()
     }
 
-    /// Locks `partition`, too, unless it stays in use for some milliseconds. Only for the script with the claim.
+    /// Locks `partition`, too, unless it stays in use for some milliseconds. Only for the script with the script lock.
     pub(crate) fn try_hold(&mut self, partition: u8) -> bool {
         debug_assert!(self.may_lock_more && !self.holds(partition));
         let Some(guard) = self.state.keyspace.enter_for_script(partition) else { return false };

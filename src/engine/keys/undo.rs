@@ -1,4 +1,4 @@
-//! Commands whose changes can be undone: those of distributed transactions, and of scripts without the claim.
+//! Commands whose changes can be undone: those of distributed transactions, and of scripts without the script lock.
 //!
 //! What a command creates, replaces or removes is saved where that happens. What it changes in place is saved before it
 //! runs: a small value as a whole, of a large one the part that the request names (`undo/part.rs`). A stream records its own changes.
@@ -29,8 +29,8 @@ use std::rc::Rc;
 pub(crate) enum Stray {
     /// A partition that it does not hold.
     Partition,
-    /// The claim, or a library with state, which another request had.
-    Claim,
+    /// The script lock, or a library with state, which another request had.
+    ScriptLock,
     /// The primaries of its keys, as it has run on copies.
     Primary,
 }
@@ -44,8 +44,8 @@ pub(super) struct Tentative {
     events: Vec<(usize, Event)>,
     /// Why it is given up, if it is.
     stray: Option<Stray>,
-    /// Whether its request has the claim (`state/scripts.rs`).
-    has_claim: bool,
+    /// Whether its request has the script lock (`state/scripts.rs`).
+    has_script_lock: bool,
     /// The distributed transaction that runs the commands on keys, if there is one.
     remote: Option<Rc<dyn Remote>>,
     /// The libraries whose state it may change.
@@ -150,15 +150,15 @@ impl Keys<'_> {
         tentative.messages.push(message);
     }
 
-    /// Whether the run holds partitions, and has to take the claim before it waits for others.
-    pub(crate) fn lacks_claim(&self) -> bool {
-        self.tentative().is_some_and(|tentative| !tentative.has_claim && tentative.remote.is_none())
+    /// Whether the run holds partitions, and has to take the script lock before it waits for others.
+    pub(crate) fn lacks_script_lock(&self) -> bool {
+        self.tentative().is_some_and(|tentative| !tentative.has_script_lock && tentative.remote.is_none())
     }
 
-    /// Records that the request has the claim for the rest of its run.
-    pub(crate) fn note_claim(&mut self) {
+    /// Records that the request has the script lock for the rest of its run.
+    pub(crate) fn note_script_lock(&mut self) {
         if let Some(tentative) = self.tentative_mut() {
-            tentative.has_claim = true;
+            tentative.has_script_lock = true;
         }
     }
 

@@ -36,10 +36,10 @@ pub(in crate::engine) fn call(context: &mut RequestContext, row: &'static Row, a
     if has_scripts && context.pause.is_none() {
         return Flow::OnStack;
     }
-    // Take the claim beforehand. A transaction cannot be wholly undone, so it could not start again if a script
+    // Take the script lock beforehand. A transaction cannot be wholly undone, so it could not start again if a script
     // strayed.
-    let claim = if has_scripts { context.state.scripts.try_claim() } else { None };
-    if has_scripts && claim.is_none() {
+    let script_lock = if has_scripts { context.state.scripts.try_lock() } else { None };
+    if has_scripts && script_lock.is_none() {
         return Flow::Contended;
     }
     let exec = Exec { has_scripts, refusal: Cell::new(None) };
@@ -169,11 +169,11 @@ impl Exec {
         } else if !self.has_scripts || !context.state.cluster.is_on() {
             run_queue(context, queue, keys);
         } else if let Err(stray) =
-            undoably(context, keys, Way::Claimed, |context, keys| run_queue(context, queue, keys))
+            undoably(context, keys, Way::WithLock, |context, keys| run_queue(context, queue, keys))
         {
             // If another request is using a function's state, retry here, as any other node has a different state. If
             // it has run on replicas, the retry places it anew.
-            if matches!(stray, Stray::Claim | Stray::Primary) {
+            if matches!(stray, Stray::ScriptLock | Stray::Primary) {
                 context.client.multi = Some(multi);
                 context.client.watching = watching;
                 return Err(Flow::Contended);

@@ -1,6 +1,6 @@
 //! A run of a script: what the script may do to the node, and how its commands run.
 //!
-//! A script's commands run one after another. With the claim, on a single node, the script locks the partitions that
+//! A script's commands run one after another. With the script lock, on a single node, the script locks the partitions that
 //! they need. Otherwise it is confined to those of its declared keys, and given up if it *strays* from them
 //! (`scripted.rs`). In a distributed transaction it passes its commands on ([`Remote`]). The restrictions of a run
 //! (read-only, out of memory) are checked for each command, in Redis's order and with Redis's errors.
@@ -26,7 +26,7 @@ use crate::script::{Compiled, Host, Style, Verdict, Vm};
 use crate::state::State;
 use crate::state::keyspace::partition::slot;
 use crate::state::pubsub::census::Query;
-use crate::state::scripts::{Claim, Machines, Running, Scripts, Slow};
+use crate::state::scripts::{Machines, Running, ScriptLock, Scripts, Slow};
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::Expect;
 use crate::text::number::parse_i64;
@@ -92,16 +92,16 @@ pub(crate) fn machines<'a>(
     remote.as_ref().map_or_else(|| state.scripts.of_worker(stats.worker), |remote| remote.machines())
 }
 
-/// Takes the claim for a run that needs it and lacks it. If another request has it, the run is given up.
-fn claim<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<Claim<'s>>, Ended> {
-    if !cx.keys.lacks_claim() {
+/// Takes the script lock for a run that needs it and lacks it. If another request has it, the run is given up.
+fn script_lock<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<ScriptLock<'s>>, Ended> {
+    if !cx.keys.lacks_script_lock() {
         return Ok(None);
     }
-    let claim = cx.state.scripts.try_claim();
-    if claim.is_none() {
-        cx.keys.stray(Stray::Claim);
+    let script_lock = cx.state.scripts.try_lock();
+    if script_lock.is_none() {
+        cx.keys.stray(Stray::ScriptLock);
     }
-    claim.map(Some).ok_or(Ended)
+    script_lock.map(Some).ok_or(Ended)
 }
 
 /// A script to run.
@@ -316,7 +316,7 @@ impl Run<'_, '_, '_> {
         }
         // INFO and the like wait for each partition in turn.
         let waits = table::is_whole(command) && is_keyless(command);
-        let _claim = if waits { claim(self.cx).map_err(|Ended| GIVEN_UP)? } else { None };
+        let _script_lock = if waits { script_lock(self.cx).map_err(|Ended| GIVEN_UP)? } else { None };
         if command.flags.has(flag::WRITE) {
             self.running.note_write();
         }

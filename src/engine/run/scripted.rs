@@ -1,8 +1,8 @@
 //! Requests that run scripts, on all workers at once.
 //!
 //! A script locks the partitions of its declared keys, but may turn out to need others, and two scripts that waited for
-//! each other's would wait for ever. So only the one that has the claim waits. Any other runs undoably, and starts again
-//! if it strays: once it has the claim or, in a cluster, as a distributed transaction. There no script takes the claim
+//! each other's would wait for ever. So only the one that has the script lock waits. Any other runs undoably, and starts again
+//! if it strays: once it has the script lock or, in a cluster, as a distributed transaction. There no script takes the script lock
 //! beforehand, as no node has all keys.
 
 use crate::engine::context::{Flow, RequestContext};
@@ -18,8 +18,8 @@ use shoal_protocol::resp::Args;
 /// How a request with [`flag::SCRIPT`](crate::engine::table::command::flag::SCRIPT) runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// With the claim.
-    Claimed,
+    /// With the script lock.
+    WithLock,
     /// Without it.
     Undoably,
 }
@@ -38,19 +38,19 @@ pub(in crate::engine) fn call(
     let state = context.state;
     let runs = runs_script(row.command);
     let is_in_cluster = runs && state.cluster.is_on();
-    let claim = if is_in_cluster { None } else { state.scripts.try_claim() };
-    let way = match claim {
-        Some(_) => Way::Claimed,
-        None if is_in_cluster || runs && may_do_without_claim(state, &args[1]) => Way::Undoably,
+    let script_lock = if is_in_cluster { None } else { state.scripts.try_lock() };
+    let way = match script_lock {
+        Some(_) => Way::WithLock,
+        None if is_in_cluster || runs && may_do_without_script_lock(state, &args[1]) => Way::Undoably,
         None => return Flow::Contended,
     };
     under_locks(context, row, args, &Single(known), |context, keys| run(context, row, args, keys, way))
 }
 
-/// Whether a node outside a cluster tries a script without the claim. `called` is its source, digest or function name.
+/// Whether a node outside a cluster tries a script without the script lock. `called` is its source, digest or function name.
 /// It does not if the script has strayed before, or if there are monitors, which would see interleaved and undone
 /// commands.
-fn may_do_without_claim(state: &State, called: &[u8]) -> bool {
+fn may_do_without_script_lock(state: &State, called: &[u8]) -> bool {
     !state.monitors.any() && !state.scripts.has_strayed(Scripts::fingerprint(called))
 }
 
@@ -70,7 +70,7 @@ fn run<'s>(
     context.clock.look();
     keys.set_time(context.clock.unix_ms);
     let is_in_cluster = context.state.cluster.is_on();
-    if way == Way::Claimed && !(is_in_cluster && runs_script(row.command)) {
+    if way == Way::WithLock && !(is_in_cluster && runs_script(row.command)) {
         run_once(context, row, args, keys);
         return Flow::Next;
     }
@@ -100,8 +100,8 @@ pub(super) fn undoably<'s>(
 ) -> Result<(), Stray> {
     let mark = context.out.mark();
     keys.begin_undoable(context.client.known());
-    if way == Way::Claimed {
-        keys.note_claim();
+    if way == Way::WithLock {
+        keys.note_script_lock();
     }
     run(context, keys);
     keys.end_undoable().inspect_err(|_| context.out.truncate(mark))

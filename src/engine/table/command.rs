@@ -485,7 +485,7 @@ pub mod flag {
     pub const SIGNAL: Flags = Flags(1 << 29);
     /// Internal: acts on a transaction that is being queued, instead of being queued in it.
     pub const RUNS_IN_MULTI: Flags = Flags(1 << 30);
-    /// Internal: runs or changes scripts, for which it must claim the script engine.
+    /// Internal: runs or changes scripts, for which it must take the script lock.
     pub const SCRIPT: Flags = Flags(1 << 31);
 }
 

@@ -1,7 +1,7 @@
 //! Finds a gateway's cluster by the addresses in `join`: at its start, and whenever no member of its map answers. All nodes may have
 //! moved, or a new cluster may have taken the place of the old one.
 
-use super::super::sponsoring::{Grant, Wanted};
+use super::super::sponsoring::{Sponsorship, Wanted};
 use super::super::{Failure, Membership, decode, encode, identity, kind};
 use crate::cluster::joining::Prepared;
 use crate::cluster::link::{Identity, Sender, Tls};
@@ -27,7 +27,7 @@ const LOG_INTERVAL_NS: u64 = 10_000_000_000;
 struct Found {
     /// The name of its cluster, and the key.
     cluster: (u64, u128),
-    grant: Grant,
+    grant: Sponsorship,
     asked_ns: u64,
 }
 

@@ -309,8 +309,12 @@ impl<'s> Runner<'s> {
             _ => {}
         }
         let mut needs = needs(&state.keyspace.sharding(), self.client.db, row.command, args, None);
-        let (_claim, held) = loop {
-            match state.scripts.try_claim().and_then(|claim| Some((claim, run::enter(state, &mut needs)?))) {
+        let (_script_lock, held) = loop {
+            match state
+                .scripts
+                .try_lock()
+                .and_then(|script_lock| Some((script_lock, run::enter(state, &mut needs)?)))
+            {
                 Some(entered) => break entered,
                 None => std::thread::yield_now(),
             }

@@ -18,7 +18,7 @@ use crate::ordered::{VecMap, VecSet};
 use crate::state::State;
 use crate::state::caches::{bit, members};
 use crate::state::keyspace::evict::Scope;
-use crate::state::keyspace::evict::copies::{self, Claim};
+use crate::state::keyspace::evict::copies::{self, Priority};
 use crate::state::keyspace::partition::PartitionSet;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -70,7 +70,7 @@ pub(super) struct Holding {
     due: usize,
     /// By how many copies `due` may be too low.
     due_margin: usize,
-    /// A new copy is [`Claim::Returned`] if it brings the node's number of copies to at most this.
+    /// A new copy is [`Priority::Returned`] if it brings the node's number of copies to at most this.
     returned: usize,
     /// The partitions whose copies this node may give up to free memory.
     pub(super) sheddable: Vec<u8>,
@@ -99,8 +99,8 @@ impl Holding {
         self.returned = self.returned_copies(state);
         self.follow_limit(state, map, me, now_ns);
         let copies = &state.eviction.copies;
-        copies.claim.store(self.claim(self.involved));
-        copies.giving_way.store(self.sheddable_counts().next().map(|(claim, _)| claim));
+        copies.priority.store(self.priority(self.involved));
+        copies.giving_way.store(self.sheddable_counts().next().map(|(priority, _)| priority));
         copies.are_moving.store(is_limited && !self.is_at_rest, Relaxed);
         for db in members(state.caches.limited()) {
             if let Some(bytes) = self.extra_quota(state, map, me, db, unreplicated & bit(db) == 0) {
@@ -109,26 +109,28 @@ impl Holding {
         }
     }
 
-    /// The claim to memory of a new copy that brings the node's number of copies to `count`.
-    pub(super) fn claim(&self, count: usize) -> Claim {
+    /// The priority of a new copy that brings the node's number of copies to `count`.
+    pub(super) fn priority(&self, count: usize) -> Priority {
         if self.avoids_eviction && count > self.due + self.due_margin {
-            Claim::Free
+            Priority::Free
         } else if count > self.usual + UNEVEN_COPIES {
-            Claim::Extra
+            Priority::Extra
         } else if count > self.returned {
-            Claim::Usual
+            Priority::Usual
         } else {
-            Claim::Returned
+            Priority::Returned
         }
     }
 
-    /// How many copies of each claim the node gives up when clients need the memory, the weakest claim first.
-    pub(super) fn sheddable_counts(&self) -> impl Iterator<Item = (Claim, usize)> + use<> {
+    /// How many copies of each priority the node gives up when clients need the memory, the lowest priority first.
+    pub(super) fn sheddable_counts(&self) -> impl Iterator<Item = (Priority, usize)> + use<> {
         let beyond = |count: usize| self.held.saturating_sub(count).min(self.sheddable.len());
         // Copies that stand in for an absent member are shed only while it is away. Once it is back they move to it,
         // and dropping them meanwhile would leave their partitions with a single copy.
         let free = if self.awaited.is_empty() { 0 } else { beyond(self.due + self.due_margin) };
-        [(Claim::Free, free), (Claim::Extra, beyond(self.usual))].into_iter().filter(|(_, count)| *count > 0)
+        [(Priority::Free, free), (Priority::Extra, beyond(self.usual))]
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
     }
 
     /// The settings that write off the members that have been away for too long, and that remove outdated marks.

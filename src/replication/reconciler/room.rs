@@ -165,7 +165,7 @@ impl Reconciler {
         if now_ns.saturating_sub(self.room.shed_ns) < SHED_INTERVAL_NS {
             return Vec::new();
         }
-        let needed = |(claim, most)| copies_to_shed(state, self.holding.held, claim).min(most);
+        let needed = |(priority, most)| copies_to_shed(state, self.holding.held, priority).min(most);
         let count = self.holding.sheddable_counts().map(needed).max().unwrap_or(0);
         if count == 0 {
             return Vec::new();
@@ -281,7 +281,7 @@ impl Reconciler {
         let mut count = self.holding.involved;
         for shortage in shortages.values_mut() {
             let Some(insufficient_bytes) = shortage.nodes.get(&self.me).copied() else { continue };
-            let room = copies::room(state, self.holding.claim(count + 1));
+            let room = copies::room(state, self.holding.priority(count + 1));
             if insufficient_bytes.saturating_add(insufficient_bytes / 4) < room.saturating_sub(reserved) {
                 shortage.nodes.remove(&self.me);
                 count += 1;

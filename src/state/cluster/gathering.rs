@@ -39,7 +39,7 @@ pub(crate) struct Gathering {
 
 /// What decides a connection's worker.
 #[derive(Clone, Copy)]
-pub(crate) struct Address {
+pub(crate) struct Affinity {
     pub(crate) home: u16,
     /// Counts the connections, and so spreads them evenly over the hosts.
     pub(crate) number: u16,
@@ -78,9 +78,9 @@ impl Gathering {
     }
 
     /// The worker of a connection while there are so many `hosts`.
-    pub(crate) fn worker_of(&self, address: Address, hosts: usize, is_apart: bool) -> usize {
+    pub(crate) fn worker_of(&self, affinity: Affinity, hosts: usize, is_apart: bool) -> usize {
         let (home, number, others) =
-            (usize::from(address.home), usize::from(address.number), self.workers - hosts);
+            (usize::from(affinity.home), usize::from(affinity.number), self.workers - hosts);
         if hosts == 0 {
             return home;
         }
@@ -118,7 +118,7 @@ mod tests {
     fn connections_share_the_hosts_unless_they_are_apart() {
         let gathering = Gathering::new(4);
         let places = |hosts, is_apart| {
-            [0, 1, 2, 3].map(|n| gathering.worker_of(Address { home: n, number: n }, hosts, is_apart))
+            [0, 1, 2, 3].map(|n| gathering.worker_of(Affinity { home: n, number: n }, hosts, is_apart))
         };
         assert_eq!([places(0, false), places(0, true)], [[0, 1, 2, 3]; 2]);
         assert_eq!([places(1, false), places(1, true)], [[3; 4], [0, 1, 2, 0]]);

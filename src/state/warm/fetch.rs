@@ -24,9 +24,9 @@ const MAX_ROUND_FETCHES: usize = 16_384;
 static UNSTORED: AtomicUsize = AtomicUsize::new(0);
 
 /// One value's part of [`UNSTORED`].
-struct Claim(usize);
+struct Unstored(usize);
 
-impl Drop for Claim {
+impl Drop for Unstored {
     fn drop(&mut self) {
         UNSTORED.fetch_sub(self.0, Ordering::Relaxed);
     }
@@ -65,7 +65,7 @@ pub(crate) struct Fetch {
     /// Whether the value has no TTL upstream, and has been given the default TTL of its cache.
     pub has_default_ttl: AtomicBool,
     outcome: Mutex<Outcome>,
-    claim: Mutex<Option<Claim>>,
+    unstored: Mutex<Option<Unstored>>,
     /// Becomes 1 when the fetch ends.
     ended: EventCount,
     blocked: Condvar,
@@ -88,7 +88,7 @@ impl Fetch {
                 .unwrap_or_default(),
             has_default_ttl: false.into(),
             outcome: Mutex::new(Outcome::Pending),
-            claim: Mutex::new(None),
+            unstored: Mutex::new(None),
             ended: EventCount::default(),
             blocked: Condvar::new(),
         }
@@ -103,16 +103,16 @@ impl Fetch {
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.is_invalidated) > 1
     }
 
-    /// Claims memory for the fetched `entry`. Returns false if it does not fit together with all other values not yet stored.
-    pub(crate) fn claim_room(&self, state: &State, entry: &Entry) -> bool {
-        let claim = Claim(entry.weight());
-        let before = UNSTORED.fetch_add(claim.0, Ordering::Relaxed);
-        let all = before + claim.0;
+    /// Takes memory for the fetched `entry`. Returns false if it does not fit together with all other values not yet stored.
+    pub(crate) fn take_room(&self, state: &State, entry: &Entry) -> bool {
+        let unstored = Unstored(entry.weight());
+        let before = UNSTORED.fetch_add(unstored.0, Ordering::Relaxed);
+        let all = before + unstored.0;
         // A request stores its values at once, and they become effects. As much again stays free for replies.
         let needed = all * if state.writes_effects() { 2 + state.copies_of_a_change() } else { 1 };
         // Measuring takes too long to do it for each small value.
         let fits = before / SMALL_BYTES == all / SMALL_BYTES || memory::fits(For::Work, needed);
-        *self.claim.lock() = fits.then_some(claim);
+        *self.unstored.lock() = fits.then_some(unstored);
         fits
     }
 
@@ -145,7 +145,7 @@ impl Fetch {
 
     /// Takes the fetched value. One that has expired by `now_ms` counts as missing upstream.
     pub(crate) fn take(&self, now_ms: i64) -> Option<Entry> {
-        *self.claim.lock() = None;
+        *self.unstored.lock() = None;
         let mut outcome = self.outcome.lock();
         match std::mem::replace(&mut *outcome, Outcome::Taken) {
             Outcome::Found(entry) if !entry.is_expired(now_ms) => return Some(entry),

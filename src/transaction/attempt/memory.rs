@@ -83,8 +83,8 @@ impl Origin {
         self.net.sleep(delay).await;
         if bytes > 0 {
             // If the memory never comes, the next attempt is refused for lack of it.
-            let is_over = |standing: &mut _| {
-                shared.has_given_up() || account.book_in_turn(bytes, standing) != Verdict::Wait
+            let is_over = |precedence: &mut _| {
+                shared.has_given_up() || account.book_in_turn(bytes, precedence) != Verdict::Wait
             };
             self.net.worker().await_memory(Line::Book, is_over).await;
         }
@@ -99,8 +99,8 @@ impl Origin {
             // The attempt may have seen only a part of its results.
             let bytes = memory.expected().saturating_mul(2);
             memory.release(connection);
-            let is_over = |standing: &mut _| {
-                connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, standing)
+            let is_over = |precedence: &mut _| {
+                connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, precedence)
             };
             Box::pin(self.net.worker().await_memory(Line::Hold, is_over)).await;
         }

@@ -2,7 +2,7 @@
 //! than a second copy.
 //!
 //! The reconciler knows why this node holds each copy (`replication/reconciler/holding.rs`), and says here what follows
-//! from that: the [`Claim`] of new ones, how far quotas grow, and when eviction should wait as memory is about to be freed.
+//! from that: the [`Priority`] of new ones, how far quotas grow, and when eviction should wait as memory is about to be freed.
 
 use super::scope::{Scope, beside_quotas, node_bytes};
 use crate::config::cache::MAX_CACHES;
@@ -33,7 +33,7 @@ const AMPLE_BYTES: u64 = 4 << 30;
 
 /// Which memory a new copy may take. Unless said otherwise, keys that can be evicted count as free memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum Priority {
     /// The node had it before it was away. Writes may have filled it a little beyond `maxmemory` by then.
     Returned,
     /// It is a part of the node's share.
@@ -49,10 +49,10 @@ pub(crate) enum Claim {
 
 /// What the reconciler says about the copies of this node.
 pub(crate) struct Copies {
-    /// The claim of the copies that this node is being sent.
-    pub(crate) claim: AtomicCell<Claim>,
-    /// The claim of the copies that it gives up when clients need the memory, if it has any.
-    pub(crate) giving_way: AtomicCell<Option<Claim>>,
+    /// The priority of the copies that this node is being sent.
+    pub(crate) priority: AtomicCell<Priority>,
+    /// The priority of the copies that it gives up when clients need the memory, if it has any.
+    pub(crate) giving_way: AtomicCell<Option<Priority>>,
     /// Whether it has copies that are behind, which give way before any key does.
     pub(crate) has_kept: AtomicBool,
     /// Whether partitions move, or are about to.
@@ -68,7 +68,7 @@ pub(crate) struct Copies {
 impl Default for Copies {
     fn default() -> Copies {
         Copies {
-            claim: AtomicCell::default(),
+            priority: AtomicCell::default(),
             giving_way: AtomicCell::new(None),
             has_kept: AtomicBool::new(false),
             are_moving: AtomicBool::new(false),
@@ -102,7 +102,8 @@ pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
     if scope != Scope::Shared {
         return moving.max(kept);
     }
-    let giving_way = if copies.giving_way.load() == Some(Claim::Free) { limit / EXCESS_DIVISOR } else { 0 };
+    let giving_way =
+        if copies.giving_way.load() == Some(Priority::Free) { limit / EXCESS_DIVISOR } else { 0 };
     let mut lowered = 0;
     if limit != 0 && limit < copies.placed_for() {
         // The node must not grow meanwhile: the limit may have been lowered because its machine is short of memory.
@@ -128,12 +129,12 @@ pub(crate) fn must_drop_kept(state: &State) -> bool {
 
 /// The bytes of the cache with database `db` that cannot be evicted, if it takes so many `bytes`.
 pub(crate) fn kept_in_cache(state: &State, db: usize, bytes: u64) -> u64 {
-    unevictable(bytes, &state.eviction.of(Scope::Cache(db)).evictable, Claim::Extra)
+    unevictable(bytes, &state.eviction.of(Scope::Cache(db)).evictable, Priority::Extra)
 }
 
-/// How many of `bytes` cannot be evicted for a copy with this `claim`. `evictable` is in thousandths.
-fn unevictable(bytes: u64, evictable: &AtomicUsize, claim: Claim) -> u64 {
-    if claim == Claim::Free { bytes } else { bytes * (1000 - evictable.load(Relaxed) as u64) / 1000 }
+/// How many of `bytes` cannot be evicted for a copy with this `priority`. `evictable` is in thousandths.
+fn unevictable(bytes: u64, evictable: &AtomicUsize, priority: Priority) -> u64 {
+    if priority == Priority::Free { bytes } else { bytes * (1000 - evictable.load(Relaxed) as u64) / 1000 }
 }
 
 /// A limit and the memory used under it, in bytes. Quotas have none, as they grow with the copies.
@@ -146,11 +147,11 @@ struct Fill {
 
 impl Fill {
     /// The memory of a node that uses so many `bytes`, and the part of it that quotas leave to the other databases.
-    fn all(state: &State, bytes: usize, claim: Claim) -> impl Iterator<Item = Fill> + use<> {
+    fn all(state: &State, bytes: usize, priority: Priority) -> impl Iterator<Item = Fill> + use<> {
         let fill = |limit: usize, used: usize, evictable| Fill {
             limit: limit as u64,
             used: used as u64,
-            unevictable: unevictable(used as u64, evictable, claim),
+            unevictable: unevictable(used as u64, evictable, priority),
         };
         let max = state.config.size(id::MAXMEMORY);
         let quotas = state.caches.limited();
@@ -171,35 +172,35 @@ impl Fill {
     }
 }
 
-/// The bytes that copies with this `claim` may take; the greatest number if there is no limit.
-pub(crate) fn room(state: &State, claim: Claim) -> u64 {
-    let configured = room_by_settings(state, claim);
+/// The bytes that copies with this `priority` may take; the greatest number if there is no limit.
+pub(crate) fn room(state: &State, priority: Priority) -> u64 {
+    let configured = room_by_settings(state, priority);
     match memory::room(For::Data) as u64 {
         in_process if in_process < AMPLE_BYTES && memory::is_dedicated() => configured.min(in_process),
         _ => configured,
     }
 }
 
-fn room_by_settings(state: &State, claim: Claim) -> u64 {
+fn room_by_settings(state: &State, priority: Priority) -> u64 {
     let max = state.config.size(id::MAXMEMORY) as u64;
-    let mark = match claim {
-        Claim::Extra | Claim::Free => return room_with_headroom(state, claim),
+    let mark = match priority {
+        Priority::Extra | Priority::Free => return room_with_headroom(state, priority),
         _ if max == 0 => return u64::MAX,
-        Claim::Returned => max.saturating_add(max / EXCESS_DIVISOR as u64),
-        Claim::Usual => max - max / USUAL_HEADROOM_DIVISOR,
-        Claim::Last => max,
+        Priority::Returned => max.saturating_add(max / EXCESS_DIVISOR as u64),
+        Priority::Usual => max - max / USUAL_HEADROOM_DIVISOR,
+        Priority::Last => max,
     };
-    mark.saturating_sub(unevictable(node_bytes(state) as u64, &state.eviction.evictable, claim))
+    mark.saturating_sub(unevictable(node_bytes(state) as u64, &state.eviction.evictable, priority))
 }
 
-fn room_with_headroom(state: &State, claim: Claim) -> u64 {
+fn room_with_headroom(state: &State, priority: Priority) -> u64 {
     let on_disk = state.cluster.disk.free_bytes().filter(|_| state.log.is_on());
     if on_disk.is_none() && !Scope::is_any_limited(state) {
         return u64::MAX;
     }
     let bytes = node_bytes(state);
     // A copy holds keys of all caches, and probably in the proportion that the node does.
-    let in_memory = Fill::all(state, bytes, claim).map(|fill| {
+    let in_memory = Fill::all(state, bytes, priority).map(|fill| {
         let free = fill.mark().saturating_sub(fill.unevictable);
         let all = (u128::from(free) * bytes as u128).checked_div(fill.used.into());
         all.map_or(free, |all| u64::try_from(all).unwrap_or(u64::MAX))
@@ -211,21 +212,21 @@ fn room_with_headroom(state: &State, claim: Claim) -> u64 {
 
 /// The room for the copies that this node is being given, and for a last copy.
 pub(crate) fn room_at_present(state: &State) -> [u64; 2] {
-    [state.eviction.copies.claim.load(), Claim::Last].map(|claim| room(state, claim))
+    [state.eviction.copies.priority.load(), Priority::Last].map(|priority| room(state, priority))
 }
 
-/// Whether `count` copies would fit as [`Claim::Returned`], judging by the size of the `whole` ones that the node has
+/// Whether `count` copies would fit as [`Priority::Returned`], judging by the size of the `whole` ones that the node has
 /// now. If they would not all fit, filling the node would only make it refuse writes.
 pub(crate) fn would_fit(state: &State, count: usize, whole: usize) -> bool {
     let max = state.config.size(id::MAXMEMORY);
-    let bytes = unevictable(node_bytes(state) as u64, &state.eviction.evictable, Claim::Returned);
+    let bytes = unevictable(node_bytes(state) as u64, &state.eviction.evictable, Priority::Returned);
     let all = (u128::from(bytes) * count as u128).checked_div(whole as u128);
     all.is_some_and(|all| all <= max as u128 + (max / EXCESS_DIVISOR) as u128)
 }
 
-/// How many of the `held` copies have to go for the headroom of this `claim` to be free again, if it is nearly used up.
-pub(crate) fn copies_to_shed(state: &State, held: usize, claim: Claim) -> usize {
-    let all = Fill::all(state, node_bytes(state), claim);
+/// How many of the `held` copies have to go for the headroom of this `priority` to be free again, if it is nearly used up.
+pub(crate) fn copies_to_shed(state: &State, held: usize, priority: Priority) -> usize {
+    let all = Fill::all(state, node_bytes(state), priority);
     all.filter(|fill| fill.unevictable > fill.limit - fill.limit / SHED_DIVISOR)
         .map(|fill| ((fill.unevictable - fill.mark()) * held as u64).div_ceil(fill.unevictable) as usize)
         .max()

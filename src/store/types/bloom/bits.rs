@@ -5,7 +5,7 @@
 //!
 //! Invariant: each filter counts in full against `maxmemory`, whatever it shares, and a frozen one does not count.
 
-use crate::memory::{Aside, Pledge, taken};
+use crate::memory::{Aside, Unallocated, taken};
 use crate::store::defrag::Mover;
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub(crate) struct Bits {
     len: usize,
     /// `None` stands for zeros.
     chunks: Box<[Option<Arc<Chunk>>]>,
-    unwritten: Pledge,
+    unwritten: Unallocated,
     is_frozen: bool,
 }
 
@@ -33,7 +33,7 @@ struct Chunk {
 struct Owners {
     count: usize,
     /// The memory that all but one will take when they write to it.
-    _copies: Pledge,
+    _copies: Unallocated,
     /// Its size once only a snapshot has it: evicting keys would not free it then.
     aside: Aside,
 }
@@ -46,7 +46,7 @@ impl Chunk {
     fn change_owners(&self, by: isize) {
         let (mut owners, weight) = (self.owners.lock(), Chunk::weight(self.bytes.len()));
         let count = owners.count.checked_add_signed(by).expect("only an owner leaves");
-        (owners.count, owners._copies) = (count, Pledge::new(weight * count.saturating_sub(1)));
+        (owners.count, owners._copies) = (count, Unallocated::new(weight * count.saturating_sub(1)));
         owners.aside.set(if count == 0 { weight } else { 0 });
     }
 
@@ -60,12 +60,17 @@ impl Bits {
     /// `len` bytes of zeros.
     pub(crate) fn new(len: usize) -> Bits {
         let chunks = vec![None; len.div_ceil(CHUNK_BYTES)].into();
-        Bits { len, chunks, unwritten: Pledge::new(weight_of_chunks(len)), is_frozen: false }
+        Bits { len, chunks, unwritten: Unallocated::new(weight_of_chunks(len)), is_frozen: false }
     }
 
     /// A copy that shares the chunks, and is only read.
     pub(super) fn freeze(&self) -> Bits {
-        Bits { len: self.len, chunks: self.chunks.clone(), unwritten: Pledge::default(), is_frozen: true }
+        Bits {
+            len: self.len,
+            chunks: self.chunks.clone(),
+            unwritten: Unallocated::default(),
+            is_frozen: true,
+        }
     }
 
     /// The memory that `len` bytes take once all are written.
@@ -179,7 +184,7 @@ impl Clone for Bits {
         Bits {
             len: self.len,
             chunks: self.chunks.clone(),
-            unwritten: Pledge::new(unwritten),
+            unwritten: Unallocated::new(unwritten),
             is_frozen: false,
         }
     }

@@ -11,30 +11,30 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// A snapshot's path, and the guard of its lock.
-pub(crate) type Claim = (PathBuf, Box<dyn Send>);
+pub(crate) type SnapshotLock = (PathBuf, Box<dyn Send>);
 
-/// The claim that a node with `config` needs from its start: one with `save`, and none otherwise.
-pub(crate) fn at_start(config: &Config) -> Result<Option<Claim>, String> {
+/// The lock that a node with `config` needs from its start: one with `save`, and none otherwise.
+pub(crate) fn at_start(config: &Config) -> Result<Option<SnapshotLock>, String> {
     if config.wants_snapshots(false) { take(start::path(config)) } else { Ok(None) }
 }
 
-/// The claim that a node needs after a change of `save`, `dir` or `dbfilename`, unless it has that one.
-pub(crate) fn after_change(state: &State) -> Result<Option<Claim>, String> {
+/// The lock that a node needs after a change of `save`, `dir` or `dbfilename`, unless it has that one.
+pub(crate) fn after_change(state: &State) -> Result<Option<SnapshotLock>, String> {
     if is_held(state) { Ok(None) } else { at_start(&state.config) }
 }
 
 /// Takes the result of [`after_change`], and gives up a snapshot that is no longer the node's.
-pub(crate) fn adopt(state: &State, claim: Option<Claim>) {
+pub(crate) fn adopt(state: &State, lock: Option<SnapshotLock>) {
     if !is_held(state) {
-        *state.files.snapshot.lock() = claim;
+        *state.files.snapshot.lock() = lock;
     }
 }
 
-/// Claims the snapshot at `path`, which the node is about to save. It keeps the claim, as the file has its data from now on.
+/// Locks the snapshot at `path`, which the node is about to save. It keeps the lock, as the file has its data from now on.
 pub(super) fn for_saving(state: &State, path: &Path) -> Result<(), String> {
-    let mut claim = state.files.snapshot.lock();
-    if claim.as_ref().is_none_or(|(held, _)| held != path) {
-        *claim = take(path.into())?;
+    let mut lock = state.files.snapshot.lock();
+    if lock.as_ref().is_none_or(|(held, _)| held != path) {
+        *lock = take(path.into())?;
     }
     Ok(())
 }
@@ -44,8 +44,8 @@ fn is_held(state: &State) -> bool {
     state.files.snapshot.lock().as_ref().is_some_and(|(held, _)| *held == path)
 }
 
-/// Claims the snapshot at `path`. Where there are no locks, or no such directory, there is no claim and no error.
-fn take(path: PathBuf) -> Result<Option<Claim>, String> {
+/// Locks the snapshot at `path`. Where there are no locks, or no such directory, that is no error.
+fn take(path: PathBuf) -> Result<Option<SnapshotLock>, String> {
     match lock(&path) {
         Ok(Some(lock)) => Ok(Some((path, Box::new(lock)))),
         Ok(None) => Err(format!(

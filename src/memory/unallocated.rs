@@ -4,30 +4,30 @@ use super::{Aside, SMALL_BYTES};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-static PLEDGED: AtomicUsize = AtomicUsize::new(0);
+static UNALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
 /// The bytes that count as used, but are not allocated yet.
-pub(super) fn pledged() -> usize {
-    PLEDGED.load(Relaxed)
+pub(super) fn unallocated() -> usize {
+    UNALLOCATED.load(Relaxed)
 }
 
 /// Counts a number of bytes as used until it is dropped. A value that allocates its parts on first use holds one for the
 /// rest, so that `maxmemory` keeps room for them.
 #[derive(Default)]
-pub(crate) struct Pledge(usize);
+pub(crate) struct Unallocated(usize);
 
-impl Pledge {
-    pub(crate) fn new(bytes: usize) -> Pledge {
-        let mut pledge = Pledge::default();
-        pledge.add(bytes);
-        pledge
+impl Unallocated {
+    pub(crate) fn new(bytes: usize) -> Unallocated {
+        let mut unallocated = Unallocated::default();
+        unallocated.add(bytes);
+        unallocated
     }
 
     fn add(&mut self, bytes: usize) {
         // Other processes count the weights of their values.
         if bytes > 0 && super::is_dedicated() {
             self.0 += bytes;
-            PLEDGED.fetch_add(bytes, Relaxed);
+            UNALLOCATED.fetch_add(bytes, Relaxed);
             super::count(bytes as i64);
         }
     }
@@ -38,12 +38,12 @@ impl Pledge {
         if bytes > 0 {
             self.0 -= bytes;
             super::count(-(bytes as i64));
-            PLEDGED.fetch_sub(bytes, Relaxed);
+            UNALLOCATED.fetch_sub(bytes, Relaxed);
         }
     }
 }
 
-impl Drop for Pledge {
+impl Drop for Unallocated {
     fn drop(&mut self) {
         self.redeem(self.0);
     }
@@ -55,7 +55,7 @@ impl Drop for Pledge {
 pub(crate) struct Earmark {
     bytes: usize,
     // This must be dropped before `aside`, or its bytes would count against `maxmemory` for a moment.
-    pledge: Pledge,
+    unallocated: Unallocated,
     aside: Aside,
 }
 
@@ -85,9 +85,9 @@ impl Earmark {
     fn change(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if super::is_dedicated() {
-            self.pledge.redeem(before.saturating_sub(bytes));
+            self.unallocated.redeem(before.saturating_sub(bytes));
             self.aside.set(bytes);
-            self.pledge.add(bytes.saturating_sub(before));
+            self.unallocated.add(bytes.saturating_sub(before));
         }
     }
 }
