@@ -26,8 +26,6 @@
 //! With [`Builder::listen`] and [`Builder::join`], copies of the program form a cluster. [`Cache`] has the usual methods, and
 //! tags, versions, locks and events. For all other commands, [`Node::connect`] gives a stream that
 //! any Redis client library can use. `maxmemory` limits the keys and values of the node, with any allocator.
-//!
-//! The hidden modules are public for the `shoal` binary, the tests and the benchmarks; `ARCHITECTURE.md` describes them.
 
 // Lower layers have accessors that only these features use. The full build still reports what nothing uses.
 #![cfg_attr(not(all(feature = "admin", feature = "tls")), expect(dead_code))]
@@ -37,57 +35,40 @@ mod admin;
 mod broadcast;
 pub mod cache;
 mod client;
-#[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
-pub mod command;
+mod cluster;
+mod command;
 pub mod config;
 mod connection;
-#[doc(hidden)]
-pub mod engine;
+mod engine;
 pub mod error;
 mod export;
+mod import;
 #[doc(hidden)]
-pub mod import;
-#[doc(hidden)]
-pub mod local;
+pub mod internals;
+mod local;
 mod membership;
-pub mod memory;
-#[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod ordered;
+mod memory;
+mod node;
+mod ordered;
 mod os;
-#[doc(hidden)]
-pub mod persistence;
-#[doc(hidden)]
-pub mod process;
+mod persistence;
+mod process;
 mod regions;
-#[doc(hidden)]
-pub mod replication;
-#[doc(hidden)]
-pub mod routing;
-#[doc(hidden)]
+mod replication;
+mod routing;
 #[cfg_attr(not(feature = "lua"), path = "script/absent.rs")]
-pub mod script;
-#[doc(hidden)]
-pub mod server;
-#[doc(hidden)]
-pub mod state;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
-pub mod text;
+mod script;
+mod server;
+mod state;
+mod store;
+mod text;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 mod tls;
-#[doc(hidden)]
-pub mod tools;
-#[doc(hidden)]
-pub mod transaction;
+mod tools;
+mod transaction;
 mod transport;
 mod upstream;
-#[doc(hidden)]
-pub mod worker;
+mod worker;
 
 pub use cache::typed::Cache;
 #[doc(inline)]

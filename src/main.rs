@@ -2,9 +2,10 @@
 
 use shoal::config::{Config, Startup, id};
 use shoal::error::Error;
-use shoal::node::must_be_reached;
-use shoal::node::service::{self, PidFile};
-use shoal::{Node, Signals, memory, process};
+use shoal::internals::node::must_be_reached;
+use shoal::internals::node::service::{self, PidFile};
+use shoal::internals::{memory, process};
+use shoal::{Node, Signals};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,12 +15,12 @@ use std::vec::IntoIter;
 type Subcommand = fn(IntoIter<OsString>) -> ExitCode;
 
 const SUBCOMMANDS: [(&str, Subcommand); 6] = [
-    ("compare", shoal::import::compare::run),
-    ("health", shoal::node::health::check),
-    ("init", shoal::tools::init::run),
+    ("compare", shoal::internals::import::compare::run),
+    ("health", shoal::internals::node::health::check),
+    ("init", shoal::internals::tools::init::run),
     ("local", run_local),
-    ("restore", shoal::import::restore::run),
-    ("status", shoal::tools::status::run),
+    ("restore", shoal::internals::import::restore::run),
+    ("status", shoal::internals::tools::status::run),
 ];
 /// The image's entry point puts this file before a container's command.
 const FILE_OF_IMAGE: &str = "/etc/shoal.conf";
@@ -44,7 +45,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let text = shoal::error::chain(&error);
             // Do not print an error twice on a terminal. What ended a running node is already in the log.
-            if shoal::node::log::is_in_a_file() && !matches!(error, Error::Failed(_)) {
+            if shoal::internals::node::log::is_in_a_file() && !matches!(error, Error::Failed(_)) {
                 tracing::error!("cannot start: {text}");
             }
             eprintln!("shoal: {text}");
@@ -92,12 +93,12 @@ fn take_the_heap() {
 
 fn run_local(args: IntoIter<OsString>) -> ExitCode {
     take_the_heap();
-    shoal::local::run(args)
+    shoal::internals::local::run(args)
 }
 
 fn run(args: Vec<OsString>) -> Result<(), Error> {
     take_the_heap();
-    let config = match shoal::node::check::parse_command_line(args)? {
+    let config = match shoal::internals::node::check::parse_command_line(args)? {
         Startup::Print(text) => {
             print!("{text}");
             return Ok(());
@@ -110,7 +111,7 @@ fn run(args: Vec<OsString>) -> Result<(), Error> {
         process::avoid_huge_pages();
     }
     let background = service::detach(&config)?;
-    shoal::node::log::start(&config)?;
+    shoal::internals::node::log::start(&config)?;
     introduce(&config);
     service::switch_user(&config)?;
     let mut signals = Signals::catch()?;

@@ -46,7 +46,7 @@ pub(crate) use line::{Line, Precedence, Verdict};
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
-pub use room::has_room;
+pub(crate) use room::has_room;
 pub(crate) use room::{Copies, For, fits, may_copy, room};
 pub(crate) use unallocated::{Earmark, Unallocated};
 pub(crate) use upload::Upload;
@@ -55,17 +55,10 @@ use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// A thread reports once its count differs by this many bytes.
 const STEP: i64 = 8 * 1024;
-
-/// How much memory must have been freed at least before a thread returns what it can to the system, in bytes.
-const LEAST_FREED: usize = 16 << 20;
-
-/// For how many looks in a row no request must have come.
-const QUIET: u32 = 10;
 
 static IS_DEDICATED: AtomicBool = AtomicBool::new(false);
 static USED: AtomicI64 = AtomicI64::new(0);
@@ -73,9 +66,7 @@ static ALLOCATED: AtomicU64 = AtomicU64::new(0);
 /// For each thread with slack, the bytes that are not in [`USED`] yet.
 static HELD: Mutex<Vec<&AtomicI64>> = Mutex::new(Vec::new());
 static SLACK: CachePadded<AtomicU64> = CachePadded::new(AtomicU64::new(0));
-/// Returns the calling thread's free memory to the system.
-static COLLECT: OnceLock<fn()> = OnceLock::new();
-/// How often all threads were asked to do so.
+/// How often all threads were asked to return their free memory to the system.
 static PURGES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
@@ -89,14 +80,13 @@ thread_local! {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Occupancy {
     /// What is allocated.
-    pub used: usize,
+    pub(crate) used: usize,
     /// The free blocks of sparse pages.
-    pub holes: usize,
+    pub(crate) holes: usize,
 }
 
 /// Declares that the process is one node and nothing else, with [`Counting`] as its allocator: all its memory counts against
 /// `maxmemory`. Any other node counts the memory of its databases.
-#[doc(hidden)]
 pub fn dedicate() {
     IS_DEDICATED.store(true, Ordering::Relaxed);
 }
@@ -108,7 +98,7 @@ pub(crate) fn is_dedicated() -> bool {
 
 /// Bytes allocated by the process; 0 if [`Counting`] is not the global allocator.
 #[inline]
-pub fn used() -> usize {
+pub(crate) fn used() -> usize {
     usize::try_from(USED.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
@@ -127,7 +117,7 @@ pub(crate) fn counted() -> usize {
 
 /// Bytes allocated by the process, including what this thread has not reported yet.
 #[inline]
-pub fn used_and_unreported() -> usize {
+pub(crate) fn used_and_unreported() -> usize {
     let unreported = UNREPORTED.try_with(Cell::get).unwrap_or(0);
     usize::try_from(
         USED.load(Ordering::Relaxed)
@@ -138,7 +128,7 @@ pub fn used_and_unreported() -> usize {
 }
 
 /// Reports this thread's count, for a caller that needs an exact figure now.
-pub fn report() {
+pub(crate) fn report() {
     let unreported = UNREPORTED.try_with(|unreported| unreported.replace(0)).unwrap_or(0);
     add(unreported, 0);
 }
@@ -198,66 +188,27 @@ fn publish(bytes: i64) {
 
 /// Bytes that this thread has allocated, less those it has freed, whichever thread allocated them. The
 /// difference between two calls shows the memory taken in between.
-pub fn of_thread() -> i64 {
+pub(crate) fn of_thread() -> i64 {
     let reported = REPORTED.try_with(Cell::get).unwrap_or(0);
     reported.wrapping_add(UNREPORTED.try_with(Cell::get).unwrap_or(0))
 }
 
-/// Sets the function by which the allocator returns the calling thread's free memory to the system, for a program
-/// that embeds a node. Only the first call counts.
-pub fn collect_with(collect: fn()) {
-    let _ = COLLECT.set(collect);
-}
-
 /// Has the allocator take note of what other threads have freed of the calling thread's memory. mimalloc does that at
 /// every hundredth allocation of more than a kilobyte, however much it is by then, and has no call for it.
-pub fn take_back() {
+pub(crate) fn take_back() {
     for _ in 0..100 {
         std::hint::black_box(Vec::<u8>::with_capacity(2048));
     }
 }
 
 /// Has every thread of a node return free memory.
-pub fn purge() {
+pub(crate) fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
 }
 
 /// How often [`purge`] was called.
 pub(crate) fn purges() -> u64 {
     PURGES.load(Ordering::Relaxed)
-}
-
-/// Returns a thread's free memory to the system once much has been freed. The allocator itself does that only when
-/// the thread that allocated the memory allocates again, but other threads free large values.
-///
-/// The kernel takes 0.1 s for a gigabyte, and the thread does nothing else meanwhile, so this waits for a quiet
-/// moment. It uses the function of [`collect_with`]; the binary has none, as it defragments its memory in steps.
-#[derive(Default)]
-pub struct Collector {
-    /// The most memory that was in use since the last time, in bytes.
-    peak: usize,
-    purges: u64,
-    /// The requests that the process had run, and how often in a row this had not changed.
-    requests: u64,
-    quiet: u32,
-}
-
-impl Collector {
-    /// Looks whether it is time, given how many requests the process has run. For the thread that allocated the
-    /// memory, some ten times a second.
-    pub fn look(&mut self, requests: u64) {
-        let (used, purges) = (used(), purges());
-        self.peak = self.peak.max(used);
-        self.quiet = if self.requests == requests { self.quiet + 1 } else { 0 };
-        self.requests = requests;
-        let is_much = self.peak - used > LEAST_FREED.max(self.peak / 4);
-        if is_much && self.quiet >= QUIET || self.purges != purges {
-            (self.peak, self.purges) = (used, purges);
-            if let Some(collect) = COLLECT.get() {
-                collect();
-            }
-        }
-    }
 }
 
 /// An allocator that counts what `A` hands out.
@@ -280,7 +231,7 @@ fn count(bytes: i64) {
 /// The memory that an allocation of `size` bytes takes. mimalloc has size classes in steps of 16 bytes up to 64, then
 /// four for each doubling up to 64 KB. A larger block takes whole pages.
 #[inline]
-pub const fn taken(size: usize) -> usize {
+pub(crate) const fn taken(size: usize) -> usize {
     let step = match size {
         0..=8 => 8,
         9..=64 => 16,

@@ -18,8 +18,9 @@ mod sort;
 #[cfg(test)]
 mod tests;
 
-pub use map::{Entry, VecMap};
-pub use persistent::PersistentMap;
+pub use map::Entry;
+pub(crate) use map::VecMap;
+pub(crate) use persistent::PersistentMap;
 pub use set::VecSet;
 pub(crate) use sort::ColdSort;
 

@@ -5,9 +5,9 @@
 pub mod title;
 pub mod version;
 
-pub use crate::os::{
-    CpuOf, adjust_oom_score, avoid_huge_pages, cpu_times, machine_memory, raise_descriptor_limit, system,
-    uptime_ns,
+pub use crate::os::avoid_huge_pages;
+pub(crate) use crate::os::{
+    CpuOf, adjust_oom_score, cpu_times, machine_memory, raise_descriptor_limit, system, uptime_ns,
 };
 pub(crate) use crate::os::{
     allowed_memory, exempt_from_data_limit, free_disk_bytes, has_hung_up, listening, silence_before_end,
@@ -33,7 +33,7 @@ pub(crate) fn until_due_at(interval: Duration, now_ns: u64) -> Duration {
 }
 
 /// The resident memory of the process, in bytes.
-pub fn resident() -> usize {
+pub(crate) fn resident() -> usize {
     os::memory_use().unwrap_or_default().resident
 }
 

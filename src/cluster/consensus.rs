@@ -36,11 +36,11 @@ mod timeouts;
 mod voters;
 mod wire;
 
-pub use disk::{FILE_NAME, Owner, file_in};
+pub(crate) use disk::{FILE_NAME, Owner, file_in};
 pub(crate) use disk::{forget_log, probe};
-pub use error::{ConfirmError, ProposeError, StoreError};
+pub(crate) use error::{ConfirmError, ProposeError, StoreError};
 pub(crate) use forcing::Progress;
-pub use network::Transport;
+pub(crate) use network::Transport;
 pub(crate) use timeouts::transfer_time;
 pub(crate) use voters::Voters;
 
@@ -54,7 +54,7 @@ use machine::Machine;
 use network::Network;
 use openraft::error::{ChangeMembershipError, CheckIsLeaderError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Raft, RaftMetrics, ServerState, Snapshot, SnapshotPolicy};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
@@ -71,17 +71,17 @@ use wire::{
 #[derive(Clone, Debug)]
 pub struct Config {
     /// A leader sends a message at least every one and a half of these intervals, unless the cluster is calm.
-    pub heartbeat_ms: u64,
+    pub(crate) heartbeat_ms: u64,
     /// A member that hears from no leader for this long asks for an election once it is its turn, at the latest
     /// after [`Config::election_max_ms`]. Must be more than twice the heartbeat.
-    pub election_min_ms: u64,
+    pub(crate) election_min_ms: u64,
     /// See [`Config::election_min_ms`].
-    pub election_max_ms: u64,
+    pub(crate) election_max_ms: u64,
     /// How long to wait for a proposal or a membership change, besides the time that it travels.
-    pub propose_ms: u64,
+    pub(crate) propose_ms: u64,
     /// A snapshot is made after this many entries, each of which may have a few hundred kilobytes. A fourth as
     /// many older ones are kept for members that lag behind.
-    pub snapshot_after: u64,
+    pub(crate) snapshot_after: u64,
 }
 
 impl Default for Config {
@@ -116,25 +116,25 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// This member's role.
-    pub role: Role,
+    pub(crate) role: Role,
     /// The current term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// The leader, as far as is known; not this member if no quorum has followed it for
     /// [`Config::election_max_ms`].
-    pub leader: Option<NodeId>,
+    pub(crate) leader: Option<NodeId>,
     /// The voters; during a membership change, both old and new ones.
-    pub voters: VecSet<NodeId>,
+    pub(crate) voters: VecSet<NodeId>,
     /// Whether a membership change is in progress. Until it is done, a quorum of the old voters and a quorum
     /// of the new ones are needed.
-    pub is_joint: bool,
+    pub(crate) is_joint: bool,
     /// The members that have the log but no vote.
-    pub learners: VecSet<NodeId>,
+    pub(crate) learners: VecSet<NodeId>,
     /// The index of the last entry in this member's log.
-    pub last_log: Option<u64>,
+    pub(crate) last_log: Option<u64>,
     /// The index of the last entry applied to the metadata.
-    pub applied: Option<u64>,
+    pub(crate) applied: Option<u64>,
     /// The failure that stopped this member, if any.
-    pub failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 impl Status {
@@ -169,12 +169,12 @@ impl Status {
 }
 
 /// Whether frames of this kind are meant for [`Consensus::handle`].
-pub fn is_own_kind(kind: u8) -> bool {
+pub(crate) fn is_own_kind(kind: u8) -> bool {
     matches!(kind, PRE_VOTE | VOTE | PROOF | APPEND | SNAPSHOT)
 }
 
 /// The member that owns the file in `directory`; `None` if there is no file, or a blank one. The file must not be open.
-pub fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
+pub(crate) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     disk::owner(directory)
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn stored_metadata(directory: &Path) -> Result<Metadata, StoreError> 
 
 /// Removes the file in `directory`, if there is one; it must not be open. Its node is gone for good, and its
 /// identifier must not be used again in its cluster.
-pub fn erase(directory: &Path) -> Result<(), StoreError> {
+pub(crate) fn erase(directory: &Path) -> Result<(), StoreError> {
     let path = disk::file_in(directory);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StoreError::at(&path, &error)),
@@ -195,7 +195,7 @@ pub fn erase(directory: &Path) -> Result<(), StoreError> {
 
 /// The handle of the Raft group on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Consensus {
+pub(crate) struct Consensus {
     inner: Arc<Inner>,
 }
 
@@ -232,7 +232,7 @@ impl Consensus {
     /// Opens the group's file in `directory` for `me`, or creates it, and joins the group. The contents of
     /// the file are in [`Consensus::metadata`] at once. The cluster identifier 0 means unknown, and matches
     /// any file of that node.
-    pub async fn open(
+    pub(crate) async fn open(
         directory: &Path,
         me: Owner,
         config: Config,
@@ -308,7 +308,7 @@ impl Consensus {
     }
 
     /// This node's identifier.
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.inner.me
     }
 
@@ -323,18 +323,18 @@ impl Consensus {
     }
 
     /// Watches the metadata, as far as this node knows it.
-    pub fn metadata(&self) -> watch::Receiver<Arc<Metadata>> {
+    pub(crate) fn metadata(&self) -> watch::Receiver<Arc<Metadata>> {
         self.inner.metadata.clone()
     }
 
     /// Watches the state of the group.
-    pub fn status(&self) -> watch::Receiver<Status> {
+    pub(crate) fn status(&self) -> watch::Receiver<Status> {
         self.inner.status.clone()
     }
 
     /// Founds a group of this node alone, which other nodes reach at `address`. Refused if the node is
     /// already in a group.
-    pub async fn initialise(&self, address: &str) -> Result<(), ProposeError> {
+    pub(crate) async fn initialise(&self, address: &str) -> Result<(), ProposeError> {
         let members: BTreeMap<_, _> = [(self.inner.me, BasicNode::new(address))].into_iter().collect_tree();
         match self.inner.raft.initialize(members).await {
             Ok(()) => Ok(()),
@@ -347,12 +347,12 @@ impl Consensus {
 
     /// Records in the file which member it belongs to. The file of a founder has no cluster identifier until
     /// then.
-    pub async fn name(&self, owner: Owner) -> io::Result<()> {
+    pub(crate) async fn name(&self, owner: Owner) -> io::Result<()> {
         self.inner.disk.write(vec![Write::owner(&owner)?]).await
     }
 
     /// Proposes a change, on the leader; returns its outcome once it is committed.
-    pub async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
+    pub(crate) async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
         let (mark, limit) = (Mark::new(), self.inner.timeouts.agreement(change.size()));
         let proposal = Proposal { change, mark: mark.clone() };
         let written = timeout(limit, self.inner.raft.client_write(proposal)).await;
@@ -378,7 +378,7 @@ impl Consensus {
     /// Proves that this node leads: if this returns `Ok`, the node was the leader, followed by a quorum, at
     /// some moment after the call, and everything committed before that moment is in its metadata. Takes at
     /// most [`Config::election_min_ms`].
-    pub async fn confirm_quorum(&self) -> Result<(), ConfirmError> {
+    pub(crate) async fn confirm_quorum(&self) -> Result<(), ConfirmError> {
         let limit = Instant::now() + self.inner.timeouts.silence();
         loop {
             let confirmed = tokio::time::timeout_at(limit, self.inner.raft.ensure_linearizable()).await;
@@ -405,13 +405,13 @@ impl Consensus {
     /// The term in which this node leads, if it is proved that no other node led until some moment after the
     /// call. Unlike [`Consensus::confirm_quorum`], this does not wait for a disk, and entries committed by
     /// earlier leaders may be missing from the metadata. Takes at most [`Config::election_min_ms`].
-    pub async fn confirm_term(&self) -> Option<u64> {
+    pub(crate) async fn confirm_term(&self) -> Option<u64> {
         (self.inner.confirm)().await
     }
 
     /// Adds `node`, reached at `address`, as a member without a vote, or changes the address of an existing
     /// member. Only on the leader. Does not wait until the node has the log. Harmless if repeated.
-    pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ProposeError> {
+    pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ProposeError> {
         let known = self.node(node);
         let node = [(node, BasicNode::new(address))].into_iter().collect_tree();
         match known {
@@ -423,20 +423,22 @@ impl Consensus {
 
     /// Makes `voters` the voters: all of them must be learners or voters already. All other voters become
     /// learners. Only on the leader, which may remove itself. Harmless if repeated.
-    pub async fn set_voters(&self, voters: VecSet<NodeId>) -> Result<(), ProposeError> {
+    #[cfg(test)]
+    pub(crate) async fn set_voters(&self, voters: VecSet<NodeId>) -> Result<(), ProposeError> {
         self.change(ChangeMembers::ReplaceAllVoters(voters.into_iter().collect_tree())).await
     }
 
     /// Completes a change of voters that was left half done, for example by a leader that died. Only on the
     /// leader. Harmless if repeated.
-    pub async fn settle_voters(&self) -> Result<(), ProposeError> {
+    #[cfg(test)]
+    pub(crate) async fn settle_voters(&self) -> Result<(), ProposeError> {
         // Without voters to add, this leaves exactly the new voters.
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
+        self.change(ChangeMembers::AddVoterIds(Default::default())).await
     }
 
     /// Removes `node`, a voter or a learner, from the group. Its identifier must not be used again. Only on
     /// the leader. A leader that removes itself ends up as a learner, and the next leader must remove it.
-    pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
+    pub(crate) async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
         let stored = self.inner.raft.metrics().borrow().membership_config.clone();
         if stored.voter_ids().any(|voter| voter == node) {
             self.change(ChangeMembers::RemoveVoters([node].into_iter().collect_tree())).await?;
@@ -449,19 +451,19 @@ impl Consensus {
 
     /// Reports that the process of `node` has closed its links to this node: if it was the leader, an
     /// election need not wait for the timeout.
-    pub fn note_gone(&self, node: NodeId) {
+    pub(crate) fn note_gone(&self, node: NodeId) {
         self.inner.pulse.end(node);
     }
 
     /// Reports whether answers of `leader` take too long to reach this node. If so, messages from it no longer
     /// keep this node from electing another leader.
-    pub fn note_distance(&self, leader: NodeId, is_too_far: bool) {
+    pub(crate) fn note_distance(&self, leader: NodeId, is_too_far: bool) {
         self.inner.pulse.note_distance(leader, is_too_far);
     }
 
     /// Answers a message from another member: a frame whose kind [belongs to the group](is_own_kind). An
     /// error is meant for the log, and to be sent back as a refusal.
-    pub async fn handle(&self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) async fn handle(&self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
         let raft = &self.inner.raft;
         match kind {
             PRE_VOTE => {
@@ -530,7 +532,7 @@ impl Consensus {
     }
 
     /// Leaves the group and closes the file. Calls on other handles fail from then on.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.inner.watchman.abort();
         // An error means that the library had already stopped because of a panic.
         let _ = self.inner.raft.shutdown().await;

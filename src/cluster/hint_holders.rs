@@ -22,7 +22,7 @@ use crate::ordered::{ColdSort, VecSet};
 const USUAL: usize = 5;
 
 /// How many hint holders it takes for a majority of them to outlive as many failures as `copies` do.
-pub fn needed(copies: usize) -> usize {
+pub(crate) fn needed(copies: usize) -> usize {
     2 * copies - 1
 }
 
@@ -32,14 +32,14 @@ fn quorum(count: usize) -> usize {
 }
 
 /// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
-pub fn suffices(hint_holders: &VecSet<NodeId>, holders: &VecSet<NodeId>, copies: usize) -> bool {
+pub(crate) fn suffices(hint_holders: &VecSet<NodeId>, holders: &VecSet<NodeId>, copies: usize) -> bool {
     hint_holders.len() >= needed(copies)
         && hint_holders.intersection(holders).count() >= quorum(hint_holders.len())
 }
 
 /// Whether the hint holders that have not told what they have, including the failed primary, may have been enough to
 /// answer a client.
-pub fn may_lack(hint_holders: &VecSet<NodeId>, silent: &VecSet<NodeId>) -> bool {
+pub(crate) fn may_lack(hint_holders: &VecSet<NodeId>, silent: &VecSet<NodeId>) -> bool {
     hint_holders.intersection(silent).count() >= too_many_silent(hint_holders.len())
 }
 

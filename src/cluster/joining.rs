@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 const FOUNDING_DELAY_NS: u64 = 3_000_000_000;
 
 /// A node that waits for a cluster: its identifier, and the address at which it listens for others.
-pub type Waiting = (NodeId, String);
+pub(crate) type Waiting = (NodeId, String);
 
 /// The data with which a new node has started. Later data is greater, and the default stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub(crate) struct Backup {
 
 /// The answer to a node that wants to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Prepared {
+pub(crate) enum Prepared {
     /// The cluster's identifier, and what its members prove to each other.
     Cluster(u64, u128),
     /// This node waits for a cluster itself.
@@ -46,7 +46,7 @@ pub enum Prepared {
 const PATIENCE: usize = 10;
 
 /// What a waiting node knows of other waiting nodes.
-pub struct BootstrapState {
+pub(crate) struct BootstrapState {
     me: Waiting,
     first: Waiting,
     own_backup: Backup,
@@ -62,7 +62,8 @@ pub struct BootstrapState {
 
 impl BootstrapState {
     /// The state of a node that has been waiting since `now_ns`.
-    pub fn new(me: Waiting, now_ns: u64) -> BootstrapState {
+    #[cfg(test)]
+    pub(crate) fn new(me: Waiting, now_ns: u64) -> BootstrapState {
         BootstrapState::with_backup(me, Backup::default(), now_ns)
     }
 
@@ -86,12 +87,13 @@ impl BootstrapState {
     }
 
     /// The waiting node that is to found the cluster.
-    pub fn first(&self) -> &Waiting {
+    pub(crate) fn first(&self) -> &Waiting {
         &self.first
     }
 
     /// Takes note of another waiting node, which has started without data.
-    pub fn hear(&mut self, other: Waiting, now_ns: u64) {
+    #[cfg(test)]
+    pub(crate) fn hear(&mut self, other: Waiting, now_ns: u64) {
         self.hear_with(other, Backup::default(), now_ns);
     }
 
@@ -111,7 +113,7 @@ impl BootstrapState {
     }
 
     /// Records whether the first node answered.
-    pub fn note_first(&mut self, answers: bool, now_ns: u64) {
+    pub(crate) fn note_first(&mut self, answers: bool, now_ns: u64) {
         self.failures = if answers { 0 } else { self.failures + 1 };
         if self.failures == PATIENCE {
             self.gone.insert(self.first.0);
@@ -120,14 +122,14 @@ impl BootstrapState {
     }
 
     /// The answer to other waiting nodes.
-    pub fn answer(&self) -> Prepared {
+    pub(crate) fn answer(&self) -> Prepared {
         Prepared::Waits { first: self.first.clone(), among_waiting: self.among_waiting }
     }
 
     /// Records how the nodes that this node names have answered; returns whether to found the cluster.
     /// `waiting` says whether all of them are waiting, `settled` whether all nodes that these name are
     /// waiting, too. A node that does not answer may belong to an existing cluster.
-    pub fn note_round(&mut self, waiting: bool, settled: bool, now_ns: u64) -> bool {
+    pub(crate) fn note_round(&mut self, waiting: bool, settled: bool, now_ns: u64) -> bool {
         self.among_waiting = waiting;
         if !(waiting && settled) {
             self.since_ns = now_ns;
@@ -140,14 +142,14 @@ impl BootstrapState {
 }
 
 /// The address at which `node` listens for other members.
-pub fn address_of(map: &Metadata, node: NodeId) -> Option<String> {
+pub(crate) fn address_of(map: &Metadata, node: NodeId) -> Option<String> {
     map.members.get(&node).map(Member::cluster_address)
 }
 
 /// The cluster address of the member that `seed` names, as far as the name tells: a client address,
 /// optionally followed by `@` and the port for other nodes. Without that, the default port is assumed, which
 /// may be wrong.
-pub fn named(seed: &str) -> Option<String> {
+pub(crate) fn named(seed: &str) -> Option<String> {
     if let Some((client, cluster_port)) = seed.split_once('@') {
         return Some(format!("{}:{cluster_port}", Address::host_of(client)));
     }
@@ -156,7 +158,7 @@ pub fn named(seed: &str) -> Option<String> {
 }
 
 /// The cluster address of the member that `seed` names, according to its answer to CLUSTER NODES.
-pub fn told(seed: &str, nodes: &str) -> Option<String> {
+pub(crate) fn told(seed: &str, nodes: &str) -> Option<String> {
     let host = Address::host_of(seed);
     let me =
         nodes.lines().find(|line| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself")))?;

@@ -39,9 +39,9 @@ const RECENT_NS: u64 = 200_000_000;
 /// members, in ns.
 const AWAY_TIMEOUT_NS: u64 = 300_000_000;
 /// How long a member whose address another one has taken is silent before data held only by it is given up, in ns.
-pub const LOST_TIMEOUT_NS: u64 = 30_000_000_000;
+pub(crate) const LOST_TIMEOUT_NS: u64 = 30_000_000_000;
 /// The least such time for a member whose process may run, in ns: if only its network is cut, its data is still there.
-pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
+pub(crate) const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
 /// A member that does not know a version of the metadata this long after the leader does is as good as silent: its
 /// disk may hang. In ns.
 pub(crate) const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
@@ -304,7 +304,12 @@ impl Leader {
 
     /// A node that must be removed from the Raft group: it has been one of the `learners` for a while without being
     /// a member. It, or the leader, died while it joined or left.
-    pub fn stranger(&mut self, map: &Metadata, learners: &VecSet<NodeId>, now_ns: u64) -> Option<NodeId> {
+    pub(crate) fn stranger(
+        &mut self,
+        map: &Metadata,
+        learners: &VecSet<NodeId>,
+        now_ns: u64,
+    ) -> Option<NodeId> {
         let found = learners.iter().filter(|node| !map.members.contains_key(node));
         let found = found.map(|node| (*node, self.strangers.get(node).copied().unwrap_or(now_ns)));
         self.strangers = found.collect();

@@ -59,7 +59,7 @@ impl Length {
 
 /// The leases that a leader has granted.
 #[derive(Clone, Debug)]
-pub struct Leases {
+pub(crate) struct Leases {
     elected_ns: u64,
     confirmed_ns: u64,
     length: Length,
@@ -70,7 +70,7 @@ pub struct Leases {
 
 impl Leases {
     /// The leases of a leader that learned at `now_ns` of its election.
-    pub fn new(now_ns: u64) -> Leases {
+    pub(crate) fn new(now_ns: u64) -> Leases {
         let length = Length {
             wanted_ms: LEASE_MS,
             bound_ms: LEASE_MS,
@@ -113,13 +113,13 @@ impl Leases {
     }
 
     /// Records that this node was the leader at some moment after `asked_ns`.
-    pub fn confirm(&mut self, asked_ns: u64) {
+    pub(crate) fn confirm(&mut self, asked_ns: u64) {
         self.confirmed_ns = self.confirmed_ns.max(asked_ns);
     }
 
     /// Grants `node` a lease: returns how many ns it lasts at most, counted from the member's request. `None`
     /// if this node may no longer be the leader.
-    pub fn grant(&mut self, node: NodeId, now_ns: u64) -> Option<u64> {
+    pub(crate) fn grant(&mut self, node: NodeId, now_ns: u64) -> Option<u64> {
         let until_ns =
             self.confirmed_ns.checked_add(self.length.granted_ms * MS).filter(|_| self.confirmed_ns > 0)?;
         let left = until_ns.checked_sub(now_ns)?;
@@ -130,13 +130,13 @@ impl Leases {
 
     /// Assumes that all members were granted a lease at `now_ns`: this node received no requests for a while,
     /// for reasons of its own.
-    pub fn excuse(&mut self, now_ns: u64) {
+    pub(crate) fn excuse(&mut self, now_ns: u64) {
         self.elected_ns = now_ns;
     }
 
     /// Records the process of a member: a new process has had no time to request a lease, and does not count
     /// as silent.
-    pub fn meet(&mut self, node: NodeId, incarnation: u64, now_ns: u64) {
+    pub(crate) fn meet(&mut self, node: NodeId, incarnation: u64, now_ns: u64) {
         let met = self.met.entry(node).or_insert((incarnation, now_ns));
         if met.0 != incarnation {
             *met = (incarnation, now_ns);
@@ -144,17 +144,17 @@ impl Leases {
     }
 
     /// Whether all leases granted to `node` have expired.
-    pub fn is_over(&self, node: NodeId, now_ns: u64) -> bool {
+    pub(crate) fn is_over(&self, node: NodeId, now_ns: u64) -> bool {
         self.silent_ns(node, now_ns) > self.length.over_ns()
     }
 
     /// Whether `node` itself requested a lease within the last `within_ns`.
-    pub fn heard_within(&self, node: NodeId, within_ns: u64, now_ns: u64) -> bool {
+    pub(crate) fn heard_within(&self, node: NodeId, within_ns: u64, now_ns: u64) -> bool {
         self.heard_ns.get(&node).is_some_and(|heard_ns| now_ns.saturating_sub(*heard_ns) < within_ns)
     }
 
     /// How long ago `node` was last granted a lease.
-    pub fn silent_ns(&self, node: NodeId, now_ns: u64) -> u64 {
+    pub(crate) fn silent_ns(&self, node: NodeId, now_ns: u64) -> u64 {
         let heard_ns = self.heard_ns.get(&node).copied().unwrap_or(0);
         let met_ns = self.met.get(&node).map_or(0, |met| met.1);
         now_ns.saturating_sub(heard_ns.max(met_ns).max(self.elected_ns))

@@ -48,16 +48,18 @@ pub use connection::Connection;
 pub(crate) use connection::{Admission, Terms};
 pub(crate) use error::CLONED;
 pub use error::LinkError;
-pub use frame::{FIRST_OWN_KIND, Frame, TooLarge};
+pub use frame::Frame;
+pub(crate) use frame::{FIRST_OWN_KIND, TooLarge};
 pub use handshake::{Identity, Peer, VERSIONS};
 pub(crate) use parts::LARGE_BYTES;
 pub(crate) use pending::Veto;
 pub(crate) use pieces::Payload;
-pub use queue::{CallError, Limits, Reply, Sender};
-pub use route::{Route, Steering};
+pub(crate) use queue::{CallError, Limits};
+pub use queue::{Reply, Sender};
+pub(crate) use route::{Route, Steering};
 pub(crate) use traffic::Traffic;
 pub(crate) use turn::WorkerTurn;
-pub use wire::{Tls, Wire};
+pub(crate) use wire::{Tls, Wire};
 
 use arrayvec::ArrayVec;
 use bytes::BytesMut;
@@ -99,7 +101,7 @@ const MAX_STEP_BYTES: usize = 4 << 10;
 const RELAYED_SILENCE: Duration = Duration::from_secs(3);
 
 /// Receives the peer's requests and messages, in batches: those of one read.
-pub trait Handler {
+pub(crate) trait Handler {
     /// Shows the kinds and payloads of the next frames, before they are handled.
     fn begin<'f>(&mut self, _frames: impl Iterator<Item = (u8, &'f [u8])>) {}
 
@@ -184,7 +186,7 @@ pub struct Link {
 
 impl Link {
     /// A link that begins with `connection`.
-    pub fn new(connection: Connection, limits: Limits) -> Link {
+    pub(crate) fn new(connection: Connection, limits: Limits) -> Link {
         Link {
             sender: Sender::new(connection.peer, limits),
             since: connection.since,
@@ -228,17 +230,17 @@ impl Link {
     }
 
     /// The node at the other end.
-    pub fn peer(&self) -> &Peer {
+    pub(crate) fn peer(&self) -> &Peer {
         self.sender.peer()
     }
 
     /// A sender for this link.
-    pub fn sender(&self) -> Sender {
+    pub(crate) fn sender(&self) -> Sender {
         self.sender.clone()
     }
 
     /// The means to give this link other connections.
-    pub fn steering(&self) -> Steering {
+    pub(crate) fn steering(&self) -> Steering {
         Steering {
             route: self.route.subscribe(),
             terms: self.terms.subscribe(),
@@ -249,12 +251,12 @@ impl Link {
     /// Runs the link until it ends, and returns the reason. `handle` gets the peer's requests and messages in
     /// the order they were sent; it answers a request with [`Sender::reply`] or [`Sender::refuse`], at once
     /// or later. It must not block.
-    pub async fn run(self, handle: impl FnMut(&Sender, Frame)) -> Arc<LinkError> {
+    pub(crate) async fn run(self, handle: impl FnMut(&Sender, Frame)) -> Arc<LinkError> {
         self.run_with(handle).await
     }
 
     /// Runs the link like [`Link::run`], for a `handler` that deals with the frames of each read as a batch.
-    pub async fn run_with(mut self, mut handler: impl Handler) -> Arc<LinkError> {
+    pub(crate) async fn run_with(mut self, mut handler: impl Handler) -> Arc<LinkError> {
         let error = match std::future::poll_fn(|cx| self.turn(cx, &mut handler)).await {
             LinkError::Ended if *self.route.borrow() == Route::Relayed => LinkError::RelayEnded,
             error => error,

@@ -16,7 +16,8 @@
 mod change;
 pub(crate) mod raw;
 
-pub use change::{Change, Outcome, Refusal, size_of_settings};
+pub use change::{Change, Outcome};
+pub(crate) use change::{Refusal, size_of_settings};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ use crate::ordered::{PersistentMap, VecMap, VecSet};
 pub(crate) mod tests;
 
 /// The number of partitions of the keyspace.
-pub const PARTITIONS: usize = 256;
+pub(crate) const PARTITIONS: usize = 256;
 
 /// A member's identifier: random, assigned once, never reused. Zero stands for no node.
 pub type NodeId = u64;
@@ -58,7 +59,7 @@ pub struct Member {
 
 impl Member {
     /// Its name for logs and messages: identifier, host and port.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{:016x} ({}:{})", self.id, self.host, self.port)
     }
 
@@ -73,7 +74,7 @@ impl Member {
     }
 
     /// The port for a client that connects by TLS, or without it.
-    pub fn client_port(&self, by_tls: bool) -> u16 {
+    pub(crate) fn client_port(&self, by_tls: bool) -> u16 {
         if by_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
@@ -83,7 +84,7 @@ impl Member {
     }
 
     /// The address at which it listens for other members.
-    pub fn cluster_address(&self) -> String {
+    pub(crate) fn cluster_address(&self) -> String {
         format!("{}:{}", self.host, self.cluster_port)
     }
 }
@@ -109,11 +110,11 @@ pub struct Assignment {
     /// The in-sync replica that will replace the primary.
     pub hand_over: Option<NodeId>,
     /// Whether the last primary handed over, so that this one has everything.
-    pub was_handed_over: bool,
+    pub(crate) was_handed_over: bool,
     /// Increases with each copy that is given up.
-    pub given_up: u64,
+    pub(crate) given_up: u64,
     /// The epoch in which the partition last began empty: all earlier copies are void.
-    pub empty_since: u64,
+    pub(crate) empty_since: u64,
 }
 
 /// A period in which a partition has one primary and no copy of it is given up. A primary's report about its
@@ -122,9 +123,9 @@ pub struct Assignment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Period {
     /// See [`Assignment::epoch`].
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// See [`Assignment::given_up`].
-    pub given_up: u64,
+    pub(crate) given_up: u64,
 }
 
 impl Assignment {
@@ -144,12 +145,12 @@ impl Assignment {
     }
 
     /// Whether the partition is being copied or handed over.
-    pub fn is_moving(&self) -> bool {
+    pub(crate) fn is_moving(&self) -> bool {
         !self.joining.is_empty() || self.hand_over.is_some()
     }
 
     /// The current period, which reports must name.
-    pub fn period(&self) -> Period {
+    pub(crate) fn period(&self) -> Period {
         Period { epoch: self.epoch, given_up: self.given_up }
     }
 
@@ -179,7 +180,7 @@ pub struct Metadata {
     /// Increases with every effective change.
     pub version: u64,
     /// The cluster's random identifier; 0 before the cluster is founded.
-    pub cluster: u64,
+    pub(crate) cluster: u64,
     /// The members.
     pub members: VecMap<NodeId, Member>,
     /// The nodes that hold each partition.
@@ -189,9 +190,9 @@ pub struct Metadata {
     /// Settings that all nodes share. `None` marks a setting as removed, whatever a node's own configuration
     /// says.
     #[serde(serialize_with = "raw::write_map", deserialize_with = "raw::read_settings")]
-    pub settings: Agreed,
+    pub(crate) settings: Agreed,
     /// Partitions placed by hand, with the node that serves them whenever it can.
-    pub pins: VecMap<u8, NodeId>,
+    pub(crate) pins: VecMap<u8, NodeId>,
     /// Members whose partitions are being moved to others, even while they are down.
     pub draining: VecSet<NodeId>,
     /// Members that keep entries for replicas that do not answer, and the process of each that has all of them: see
@@ -213,7 +214,7 @@ pub enum Setting {
 }
 
 /// Settings and their values; `None` removes a setting.
-pub type Settings = Vec<(Setting, Option<Vec<u8>>)>;
+pub(crate) type Settings = Vec<(Setting, Option<Vec<u8>>)>;
 
 /// The settings that the members have agreed on.
 pub(crate) type Agreed = PersistentMap<Setting, Option<Vec<u8>>>;
@@ -257,7 +258,7 @@ impl Metadata {
     }
 
     /// Whether `node` is a member that holds data and is believed to serve.
-    pub fn serves(&self, node: NodeId) -> bool {
+    pub(crate) fn serves(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(Member::serves)
     }
 
@@ -277,12 +278,12 @@ impl Metadata {
     }
 
     /// Whether the primary of `assignment` is believed to serve.
-    pub fn is_served(&self, assignment: &Assignment) -> bool {
+    pub(crate) fn is_served(&self, assignment: &Assignment) -> bool {
         assignment.primary().is_some_and(|primary| self.serves(primary))
     }
 
     /// Whether `partition` has no serving primary.
-    pub fn is_unserved(&self, partition: u8) -> bool {
+    pub(crate) fn is_unserved(&self, partition: u8) -> bool {
         self.partitions.get(usize::from(partition)).is_some_and(|assignment| !self.is_served(assignment))
     }
 
@@ -295,7 +296,7 @@ impl Metadata {
     }
 
     /// A node's name for logs and messages.
-    pub fn name(&self, node: NodeId) -> String {
+    pub(crate) fn name(&self, node: NodeId) -> String {
         match self.members.get(&node) {
             Some(member) => member.name(),
             None => format!("{node:016x}"),

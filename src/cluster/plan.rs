@@ -86,7 +86,7 @@ fn planned<'a>(
 
 /// The metadata after `change` and everything that [`plan`] would do because of it, if all succeeds and
 /// nothing else happens.
-pub fn forecast(metadata: &Metadata, change: Change) -> Result<Metadata, Refusal> {
+pub(crate) fn forecast(metadata: &Metadata, change: Change) -> Result<Metadata, Refusal> {
     let mut next = metadata.clone();
     match next.apply(change) {
         Outcome::Refused(why) => Err(why),
@@ -95,7 +95,7 @@ pub fn forecast(metadata: &Metadata, change: Change) -> Result<Metadata, Refusal
 }
 
 /// The metadata once the plan has nothing left to do, if all succeeds and nothing else happens.
-pub fn completed(mut metadata: Metadata) -> Metadata {
+pub(crate) fn completed(mut metadata: Metadata) -> Metadata {
     /// More rounds than any number of partitions and nodes needs.
     const ROUNDS: usize = 10_000;
     for _ in 0..ROUNDS {
@@ -115,7 +115,7 @@ pub fn completed(mut metadata: Metadata) -> Metadata {
 /// Where the plan is expected to end. Working that out takes milliseconds, for which a node's clients wait, and whoever
 /// watches a move asks again and again.
 #[derive(Default)]
-pub struct Outlook {
+pub(crate) struct Outlook {
     /// The result of [`completed`], and when it was worked out, in ns.
     last: Option<(Metadata, u64)>,
 }
@@ -125,7 +125,7 @@ impl Outlook {
     const LIFE_NS: u64 = 5_000_000_000;
 
     /// What the plan has left to do.
-    pub fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
+    pub(crate) fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
         // The homes change with every step of the plan.
         let homes = Key::Homes.setting();
         let is_input = |(setting, _): &(&Setting, &Option<Vec<u8>>)| **setting != homes;
@@ -147,18 +147,18 @@ impl Outlook {
 
 /// What has to move to get from one state of the metadata to another.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Movement {
+pub(crate) struct Movement {
     /// The number of copies to make.
-    pub copies: usize,
+    pub(crate) copies: usize,
     /// The number of partitions that change their primary.
-    pub hand_overs: usize,
+    pub(crate) hand_overs: usize,
     /// The number of copies to give up.
-    pub drops: usize,
+    pub(crate) drops: usize,
 }
 
 impl Movement {
     /// What has to move to get from `now` to `then`.
-    pub fn between(now: &Metadata, then: &Metadata) -> Movement {
+    pub(crate) fn between(now: &Metadata, then: &Metadata) -> Movement {
         let mut movement = Movement::default();
         for (now, then) in now.partitions.iter().zip(&then.partitions) {
             movement.copies += then.in_sync.iter().filter(|node| !now.in_sync.contains(node)).count();

@@ -32,7 +32,7 @@ const ROUND_INTERVAL_NS: u64 = 950_000_000;
 const DISPUTE_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// Whether a clock that is so far ahead of the cluster's time is wrong.
-pub fn is_wrong(offset_ms: i64) -> bool {
+pub(crate) fn is_wrong(offset_ms: i64) -> bool {
     offset_ms.unsigned_abs() > WRONG_MS
 }
 
@@ -132,7 +132,7 @@ impl Timekeeper {
     }
 
     /// How far the clock of each running member is ahead of the cluster's time.
-    pub fn offsets_ms(&self) -> &VecMap<NodeId, i64> {
+    pub(crate) fn offsets_ms(&self) -> &VecMap<NodeId, i64> {
         &self.offsets_ms
     }
 

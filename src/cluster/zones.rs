@@ -9,13 +9,13 @@ use crate::ordered::VecSet;
 /// A zone that the cluster cannot lose without harm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Risk {
-    pub zone: String,
+    pub(crate) zone: String,
     /// Whether the running voters outside it are no majority.
-    pub stops: bool,
+    pub(crate) stops: bool,
     /// Whether it has so many hint holders that its partitions would wait for them.
-    pub stalls: bool,
+    pub(crate) stalls: bool,
     /// How many partitions have all their in-sync copies there.
-    pub partitions: usize,
+    pub(crate) partitions: usize,
 }
 
 impl std::fmt::Display for Risk {

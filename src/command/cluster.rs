@@ -20,13 +20,13 @@ mod naming;
 mod region;
 pub mod replication;
 pub(crate) mod safety;
-pub mod sentinel;
+pub(crate) mod sentinel;
 pub(super) mod shard;
 pub(super) mod slots;
 pub(crate) mod stackexchange;
 mod status;
 pub(crate) mod verdict;
-pub mod view;
+pub(crate) mod view;
 
 use super::server::container;
 use crate::cluster::metadata::NodeId;
@@ -66,7 +66,7 @@ const fn unused(name: &'static str, arity: i32, since: &'static str, syntax: &'s
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("asking", 1, Group::Cluster, asking).flags(flag::FAST).categories(category::CONNECTION).doc(
         "3.0.0",
         "",
@@ -290,12 +290,12 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// Whether INFO and HELLO report this node as part of a cluster.
-pub fn is_shown(state: &State) -> bool {
+pub(crate) fn is_shown(state: &State) -> bool {
     state.config.choice(id::CLUSTER_VIEW) == "cluster"
 }
 
 /// The mode reported by INFO and HELLO.
-pub fn mode(state: &State) -> &'static str {
+pub(crate) fn mode(state: &State) -> &'static str {
     state.config.choice(id::CLUSTER_VIEW)
 }
 

@@ -26,7 +26,7 @@ const ALWAYS: Flags =
 const PLAIN: Flags = flags([flag::LOADING, flag::STALE, flag::FAST]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("ping", -1, Group::Connection, ping)
         .fact(Fact::OfSentinel)
         .fact(Fact::AheadOfProxied)
@@ -283,7 +283,7 @@ pub(super) fn authenticate(
 }
 
 /// Checks that `label` can be printed by CLIENT LIST without ambiguity.
-pub fn check_label(what: &str, label: &[u8]) -> Result<(), CmdError> {
+pub(crate) fn check_label(what: &str, label: &[u8]) -> Result<(), CmdError> {
     if label.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 //!
 //! This file adds and reads members and measures distances; searches are in `command/geo/search.rs`.
 
-pub mod search;
+pub(crate) mod search;
 
 use super::sorted_set::{self, Scored};
 use crate::engine::error::{self, CmdError};
@@ -21,7 +21,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("geoadd", -5, geoadd)
         .inspect(&super::sorted_set::ADDS)
         .edits(Edit::Members)

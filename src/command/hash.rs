@@ -1,6 +1,6 @@
 //! Hash commands. The expiry of fields is in [`hash_expire`](super::hash::expire).
 
-pub mod expire;
+pub(crate) mod expire;
 pub(crate) mod import;
 
 use crate::config::notify;
@@ -28,7 +28,7 @@ const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 const RANDOM: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("hdel", -3, Group::Hash, hdel).fact(Fact::Releases).exports(ForFollowers::AsItIs)
         .flags(REMOVE)
         .keys(spec::DELETE)
@@ -133,7 +133,7 @@ pub const COMMANDS: &[Command] = &[
 
 /// Replies with the value of a field, or null.
 #[inline]
-pub fn reply_value(out: &mut Output, value: Option<Element<'_>>) {
+pub(crate) fn reply_value(out: &mut Output, value: Option<Element<'_>>) {
     match value {
         Some(value) => reply::element(out, value),
         None => out.null(),

@@ -1,11 +1,11 @@
 //! Commands on keys of any type: removing, counting, renaming, copying, moving.
 
 pub(crate) mod bigkeys;
-pub mod database;
-pub mod dump;
-pub mod expire;
-pub mod object;
-pub mod sort;
+pub(crate) mod database;
+pub(crate) mod dump;
+pub(crate) mod expire;
+pub(crate) mod object;
+pub(crate) mod sort;
 mod upstream;
 
 use crate::config::{id, notify};
@@ -31,7 +31,7 @@ const COPIES: Inspect = Inspect::using(|args, _| {
 });
 
 /// The family's rows.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("copy", -3, copy).inspect(&COPIES).fact(Fact::Moves)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::COPY)

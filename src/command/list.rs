@@ -1,6 +1,6 @@
 //! List commands. The blocking ones are in [`list_blocking`](super::list::blocking).
 
-pub mod blocking;
+pub(crate) mod blocking;
 pub(crate) mod moving;
 
 use crate::config::{id, notify};
@@ -32,7 +32,7 @@ const MOVES_LAST: Inspect = Inspect::using(|_, at| part_moved(Some(End::Back), a
 const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 1));
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("lindex", 3, Group::List, lindex).flags(SLOW_READ).keys(spec::READ).complexity("O(N)").doc(
         "1.0.0",
         "key index",
@@ -178,14 +178,14 @@ fn push_at(end: End) -> &'static str {
 
 /// Reports that an element was removed from `end` of the list at `key`, and removes the key if the list is
 /// now `empty`.
-pub fn popped(cx: &mut Cx, key: &[u8], end: End, empty: bool) {
+pub(crate) fn popped(cx: &mut Cx, key: &[u8], end: End, empty: bool) {
     cx.keys.modified(notify::LIST, pop_at(end), key);
     cx.keys.remove_if_emptied(key, empty);
 }
 
 /// Reports that `count` elements were removed from `end` of one of the lists that a request names, and removes
 /// the key if the list is now `empty`.
-pub fn popped_one_of_several(cx: &mut Cx, key: &[u8], end: End, count: usize, empty: bool) {
+pub(crate) fn popped_one_of_several(cx: &mut Cx, key: &[u8], end: End, count: usize, empty: bool) {
     popped(cx, key, end, empty);
     // The lists may lie in several partitions. Without this, replicas would be sent the whole list.
     let mut buffer = itoa::Buffer::new();
@@ -225,7 +225,7 @@ pub fn check(state: &State, elements: Args) -> Result<(), CmdError> {
 }
 
 /// An element is longer than a list can store.
-pub const TOO_LONG: CmdError = CmdError::new("ERR Element exceeds the maximum size of 1 GiB");
+pub(crate) const TOO_LONG: CmdError = CmdError::new("ERR Element exceeds the maximum size of 1 GiB");
 
 fn push(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
     let (key, limits) = (&args[1], list_limits(cx.state));
@@ -516,7 +516,7 @@ fn move_or_null(cx: &mut Cx, source: &[u8], destination: &[u8], from: End, to: E
 
 /// Moves an element from one end of a list to an end of another and replies with it; returns false, without a
 /// reply, if there is none.
-pub fn move_element(
+pub(crate) fn move_element(
     cx: &mut Cx,
     source: &[u8],
     destination: &[u8],
@@ -565,14 +565,14 @@ fn part_moved(from: Option<End>, at: usize) -> Part {
 /// The lists and the number of elements for LMPOP and BLMPOP.
 pub struct Several<'a> {
     /// The lists in the order in which they are tried.
-    pub keys: Args<'a>,
+    pub(crate) keys: Args<'a>,
     end: End,
     count: usize,
 }
 
 impl<'a> Several<'a> {
     /// Parses `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]` from argument `from` on.
-    pub fn parse(args: Args<'a>, from: usize) -> Result<Self, CmdError> {
+    pub(crate) fn parse(args: Args<'a>, from: usize) -> Result<Self, CmdError> {
         let number = parse::at_least(1, &args[from], error::BAD_NUMKEYS)?;
         let rest = args.from(from + 1);
         let end = end(rest.get(number).ok_or(error::SYNTAX)?)?;
@@ -595,7 +595,7 @@ impl<'a> Several<'a> {
 
     /// Pops elements from the first existing list and replies with its key and the elements; returns false,
     /// without a reply, if no list exists.
-    pub fn pop(&self, cx: &mut Cx) -> Result<bool, CmdError> {
+    pub(crate) fn pop(&self, cx: &mut Cx) -> Result<bool, CmdError> {
         let limits = list_limits(cx.state);
         let delivery = reply::Delivery::of(cx);
         for key in self.keys {

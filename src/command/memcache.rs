@@ -27,7 +27,6 @@ use crate::config::features::Features;
 use crate::engine::admit::memory::holds_item;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
-pub use crate::engine::memcache::words;
 use crate::engine::place::{is_late, is_misrouted};
 use crate::engine::place::{leased, locked, waves};
 use crate::engine::record::memcached_errors;
@@ -38,9 +37,9 @@ use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
 use crate::state::transaction::Mode;
 use crate::state::warm::Access;
-pub use admin::flush_due;
+pub(crate) use admin::flush_due;
 pub(crate) use forward::binary_delete;
-pub use item::limits;
+pub(crate) use item::limits;
 use item::{Outcome, Storing, Value, Version};
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
@@ -48,7 +47,7 @@ use shoal_protocol::resp::{Args, Output};
 use stats::Form;
 
 /// The memcached version whose behaviour clients may expect.
-pub const MEMCACHED_VERSION: &str = "1.6.45";
+pub(crate) const MEMCACHED_VERSION: &str = "1.6.45";
 
 /// Size of the output in bytes at which it is sent before processing continues.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
@@ -58,7 +57,7 @@ const AHEAD: usize = 16;
 
 /// The progress of a request that could not be completed yet.
 #[derive(Default)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// The request has not started.
     #[default]
     Fresh,
@@ -129,7 +128,12 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
 }
 
 /// Runs a request of the binary protocol, like [`call`].
-pub fn call_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8], progress: &mut Progress) -> Flow {
+pub(crate) fn call_binary(
+    context: &mut RequestContext,
+    frame: &Frame,
+    raw: &[u8],
+    progress: &mut Progress,
+) -> Flow {
     if is_full(context) {
         return Flow::Full;
     }

@@ -10,22 +10,22 @@ pub(crate) mod bloom;
 pub(crate) mod cache;
 pub mod cluster;
 pub mod connection;
-pub mod geo;
-pub mod hash;
+pub(crate) mod geo;
+pub(crate) mod hash;
 pub(crate) mod item;
 pub(crate) mod json;
 pub mod keyspace;
 pub mod list;
-pub mod memcache;
-pub mod pubsub;
+pub(crate) mod memcache;
+pub(crate) mod pubsub;
 pub mod script;
 pub(crate) mod search;
 pub mod server;
-pub mod set;
-pub mod sorted_set;
+pub(crate) mod set;
+pub(crate) mod sorted_set;
 pub(crate) mod state_server;
-pub mod stream;
-pub mod string;
+pub(crate) mod stream;
+pub(crate) mod string;
 pub(crate) mod tag;
 pub mod transaction;
 
@@ -102,5 +102,4 @@ pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     transaction::COMMANDS,
 ];
 
-#[doc(hidden)]
 pub use search::check_aggregation;

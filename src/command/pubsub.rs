@@ -29,7 +29,7 @@ const SHARD: &[KeySpec] = spec::NOT_KEYS;
 const SHARDS: &[KeySpec] = spec::NOT_KEYS_ALL;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("psubscribe", -2, Group::PubSub, psubscribe)
         .fact(Fact::KeepsMemory)
         .in_proxy(InProxy::Subscribes(Kind::Pattern))
@@ -320,7 +320,7 @@ fn confirm(out: &mut Output, word: &str, name: Option<&[u8]>, count: usize) {
 }
 
 /// Removes all subscriptions of a connection without sending confirmations.
-pub fn leave_all(state: &State, client: &mut Client) {
+pub(crate) fn leave_all(state: &State, client: &mut Client) {
     if !client.shared.is_subscribed() {
         return;
     }

@@ -1,6 +1,6 @@
 //! EVAL and its variants, and SCRIPT.
 
-pub mod function;
+pub(crate) mod function;
 
 use super::server::container;
 use crate::cluster::key::Key;
@@ -45,7 +45,7 @@ pub(super) const RUN_READ_ONLY: Flags = flags([
 ]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("eval", -3, Group::Scripting, eval)
         .flags(RUN)
         .keys(spec::SCRIPT)
@@ -222,12 +222,12 @@ fn run(
 }
 
 /// The digest in a request that runs a script by digest; `None` for other requests.
-pub fn digest(request: Args<'_>) -> Option<&[u8]> {
+pub(crate) fn digest(request: Args<'_>) -> Option<&[u8]> {
     request.get(1).filter(|_| table::find(request).is_ok_and(|row| row.is(Fact::CallsDigest)))
 }
 
 /// Replaces the digest in a request with the source of the script.
-pub fn with_source(request: Args, source: &[u8]) -> OwnedArgs {
+pub(crate) fn with_source(request: Args, source: &[u8]) -> OwnedArgs {
     let read_only = table::find(request).is_ok_and(|row| row.command.flags.has(flag::READONLY));
     let mut own = OwnedArgs::new();
     own.push(if read_only { b"EVAL_RO" } else { b"EVAL" });
@@ -238,7 +238,7 @@ pub fn with_source(request: Args, source: &[u8]) -> OwnedArgs {
 
 /// The source of the script with this digest, if it is known on this node. Returns [`Busy`] while another
 /// thread uses the scripts; the caller must then retry.
-pub fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
+pub(crate) fn source(state: &State, digest: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
     let scripts = state.scripts.main().eval.try_lock().ok_or(Busy)?;
     Ok(scripts.as_ref().and_then(|scripts| Some(scripts.find(digest)?.1.source().to_vec())))
 }
@@ -268,7 +268,7 @@ pub(crate) fn prepare(
 
 /// Another thread uses the scripts or functions.
 #[derive(Debug)]
-pub struct Busy;
+pub(crate) struct Busy;
 
 /// SCRIPT LOAD script
 fn script_load(cx: &mut Cx, args: Args) -> Result<(), CmdError> {

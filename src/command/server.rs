@@ -4,19 +4,19 @@
 pub mod acl;
 mod acl_files;
 pub mod config;
-pub mod debug;
+pub(crate) mod debug;
 pub(crate) mod declared;
 pub(crate) mod followers;
 pub(crate) mod hot_keys;
 pub mod info;
-pub mod introspect;
-pub mod latency;
+pub(crate) mod introspect;
+pub(crate) mod latency;
 pub mod memory;
 pub(crate) mod modules;
 pub mod persistence;
-pub mod shared_settings;
-pub mod slowlog;
-pub mod syntax;
+pub(crate) mod shared_settings;
+pub(crate) mod slowlog;
+pub(crate) mod syntax;
 
 use crate::engine::client::Waiting;
 use crate::engine::client::job::{BackgroundJob, Survey};
@@ -33,7 +33,7 @@ use std::time::Duration;
 const ADMIN: Flags = flags([flag::ADMIN, flag::NOSCRIPT]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("lolwut", -1, Group::Server, lolwut).flags(flags([flag::READONLY, flag::FAST])).doc(
         "5.0.0",
         "[VERSION version [columns [rows-or-squares [squares-per-column]]]]",
@@ -202,7 +202,7 @@ fn monitor(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// The function of a row that only contains subcommands; never called, because the arity check rejects such
 /// requests.
-pub fn container(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+pub(crate) fn container(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     Err(error::wrong_arity(cx.command.name))
 }
 

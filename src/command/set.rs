@@ -1,6 +1,6 @@
 //! Set commands. Operations on several sets are in [`set_algebra`](super::set::algebra).
 
-pub mod algebra;
+pub(crate) mod algebra;
 
 use crate::config::{id, notify};
 use crate::engine::encoding::set_limits;
@@ -28,7 +28,7 @@ const RANDOM: &[&str] = &["nondeterministic_output"];
 const MOVES: Inspect = Inspect::using(|args, _| Part::member(&args[3]));
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("sadd", -3, Group::Set, sadd).edits(Edit::Members)
         .flags(ADD)
         .keys(spec::INSERT)
@@ -102,7 +102,7 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// Replies with all members.
-pub fn reply_all(out: &mut Output, set: &Set) {
+pub(crate) fn reply_all(out: &mut Output, set: &Set) {
     out.set(set.len());
     set.iter().for_each(|member| reply::element(out, member));
 }

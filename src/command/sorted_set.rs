@@ -3,9 +3,9 @@
 //! Ranges are in `command/sorted_set/range.rs`, set operations in `command/sorted_set/combine.rs`, pops in
 //! `command/sorted_set/pop.rs`. Functions that these files share are here.
 
-pub mod combine;
-pub mod pop;
-pub mod range;
+pub(crate) mod combine;
+pub(crate) mod pop;
+pub(crate) mod range;
 
 use crate::config::notify;
 use crate::engine::encoding::sorted_set_limits;
@@ -33,7 +33,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("zadd", -4, zadd).in_resp3(&ReplyShape::Double).inspect(&ADDS).edits(Edit::Members)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
@@ -118,7 +118,7 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 /// Members with their new scores, in the order of the request.
-pub type Scored<'a> = SmallVec<[(f64, &'a [u8]); 8]>;
+pub(crate) type Scored<'a> = SmallVec<[(f64, &'a [u8]); 8]>;
 
 /// The options of ZADD.
 #[derive(Default)]
@@ -198,7 +198,7 @@ fn add_words(cx: &mut Cx, args: Args, increment: bool) -> Result<(), CmdError> {
 }
 
 /// Sets the scores of members, and replies and reports events as ZADD does.
-pub fn add(
+pub(crate) fn add(
     cx: &mut Cx,
     key: &[u8],
     pairs: &[(f64, &[u8])],
@@ -254,7 +254,7 @@ pub fn add(
 }
 
 /// Reports that members were removed from `key`, and removes the key if it `is_empty`.
-pub fn members_gone(cx: &mut Cx, key: &[u8], event: &'static str, is_empty: bool) {
+pub(crate) fn members_gone(cx: &mut Cx, key: &[u8], event: &'static str, is_empty: bool) {
     cx.keys.modified(notify::SORTED_SET, event, key);
     if is_empty {
         cx.keys.remove_emptied(key);
@@ -274,13 +274,13 @@ pub fn store(cx: &mut Cx, key: &[u8], zset: ZSet, event: &'static str) {
 }
 
 /// Begins a reply with `len` members.
-pub fn open_members(out: &mut Output, len: usize, with_scores: bool) {
+pub(crate) fn open_members(out: &mut Output, len: usize, with_scores: bool) {
     if with_scores { out.pairs(len) } else { out.array(len) }
 }
 
 /// Writes a member of a reply begun by [`open_members`].
 #[inline]
-pub fn reply_member(out: &mut Output, member: Element<'_>, score: f64, with_scores: bool) {
+pub(crate) fn reply_member(out: &mut Output, member: Element<'_>, score: f64, with_scores: bool) {
     if with_scores {
         out.pair();
     }

@@ -2,9 +2,9 @@
 //! in [`stream_group`](super::stream::group).
 
 mod budget;
-pub mod claim;
+pub(crate) mod claim;
 mod exported;
-pub mod group;
+pub(crate) mod group;
 pub(crate) mod idempotent;
 pub mod info;
 pub mod read;
@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)

@@ -1,10 +1,10 @@
 //! String commands.
 
-pub mod bitfield;
-pub mod bitmap;
-pub mod counter;
-pub mod hyperloglog;
-pub mod lcs;
+pub(crate) mod bitfield;
+pub(crate) mod bitmap;
+pub(crate) mod counter;
+pub(crate) mod hyperloglog;
+pub(crate) mod lcs;
 mod options;
 
 use super::keyspace::expire::expire_now;
@@ -35,7 +35,7 @@ const SLOW_KEEP: Flags = SLOW_WRITE.or(flag::KEEPS_STRINGS);
 const PUT: Flags = SLOW_KEEP.or(flag::BY_RESULT);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("append", 3, Group::String, append).edits(Edit::Append).flags(WRITE).keys(spec::INSERT).doc(
         "2.0.0",
         "key value",
@@ -174,7 +174,7 @@ pub const COMMANDS: &[Command] = &[
 
 /// Replies with the string of an entry.
 #[inline(always)]
-pub fn reply_text(out: &mut Output, entry: &Entry) -> Result<(), CmdError> {
+pub(crate) fn reply_text(out: &mut Output, entry: &Entry) -> Result<(), CmdError> {
     match entry.value() {
         ValueRef::Inline(bytes) => out.bulk(bytes),
         ValueRef::Shared(bytes) => out.bulk_shared(bytes),
@@ -260,7 +260,7 @@ impl<'a> Condition<'a> {
 
 /// What a write does to the expiry of its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ttl {
+pub(crate) enum Ttl {
     /// Removes it.
     Clear,
     /// Leaves it as it is.

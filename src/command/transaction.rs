@@ -21,7 +21,7 @@ const CONTROL: crate::engine::table::command::Flags =
     flags([flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::FAST, flag::ALLOW_BUSY]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("multi", 1, Group::Transactions, multi)
         .fact(Fact::AheadOfProxied)
         .flags(CONTROL.or(flag::NO_MULTI))

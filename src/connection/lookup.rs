@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn answer(worker: Rc<Worker>, Lookup { hosts, resume }: Lookup) {
-    let resolve = async |host: String| {
+    let resolve = |host: String| async move {
         let found = timeout(LOOKUP_TIMEOUT, lookup_host((&*host, 0))).await;
         let ips = found.into_iter().flatten().flatten().map(|address| address.ip().to_canonical()).collect();
         (host, ips)

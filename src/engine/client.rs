@@ -5,19 +5,20 @@
 //! this belongs to the connection's worker; [`ClientShared`] holds what other threads may access.
 
 mod caller;
-pub mod client_filter;
+pub(crate) mod client_filter;
 pub(crate) mod fieldsets;
-pub mod job;
+pub(crate) mod job;
 pub(crate) mod other_clients;
 mod request;
 mod requester;
 pub(crate) mod screening;
 pub(crate) mod subscriptions;
 
-pub use caller::{Caller, Peer};
-pub use request::{Blocked, InFlight, Waiting, WouldWait};
-pub use requester::Requester;
-pub use subscriptions::Subscriptions;
+pub(crate) use caller::Caller;
+pub use caller::Peer;
+pub(crate) use request::{Blocked, InFlight, Waiting};
+pub(crate) use requester::Requester;
+pub(crate) use subscriptions::Subscriptions;
 
 use super::keys::tracking::Tracked;
 use super::place::forwarded::Pipeline;
@@ -45,26 +46,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub struct Multi {
     /// The commands that EXEC will run.
-    pub queue: Vec<(&'static Row, OwnedArgs)>,
+    pub(crate) queue: Vec<(&'static Row, OwnedArgs)>,
     /// Their memory in bytes.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// Whether a command could not be queued, so that EXEC will refuse.
-    pub aborted: bool,
+    pub(crate) aborted: bool,
     /// The database in which the next queued command will run.
-    pub db: usize,
+    pub(crate) db: usize,
     /// How the queued commands will change the connection's fieldsets.
     pub(crate) fieldsets: Option<Box<fieldsets::Planned>>,
 }
 
 /// The keys a connection watches.
 #[derive(Default)]
-pub struct Watching {
+pub(crate) struct Watching {
     /// Set when one of the keys changes.
-    pub changed: Arc<AtomicBool>,
+    pub(crate) changed: Arc<AtomicBool>,
     /// The keys, by database.
-    pub keys: HashSet<DbKey>,
+    pub(crate) keys: HashSet<DbKey>,
     /// Keys that other nodes serve, with their versions at the time of WATCH. A peer's client has those that came with its EXEC.
-    pub elsewhere: Vec<WatchedKey>,
+    pub(crate) elsewhere: Vec<WatchedKey>,
     /// Whether it has asked an upstream server to watch keys.
     pub(crate) is_upstream: bool,
 }
@@ -99,7 +100,7 @@ pub enum ReplyMode {
 
 /// Whether and how a connection is being closed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// It is not.
     No,
     /// Once its replies are sent.
@@ -122,30 +123,30 @@ pub(crate) enum Login {
 /// One connection.
 pub struct Client {
     /// What other threads see of it.
-    pub shared: Arc<ClientShared>,
+    pub(crate) shared: Arc<ClientShared>,
     /// Who sends its requests.
-    pub caller: Caller,
+    pub(crate) caller: Caller,
     /// The author of the changes its commands make.
-    pub author: Author,
+    pub(crate) author: Author,
 
     // What it remembers between requests.
     /// The selected database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// Its user: the default user until it logs in.
-    pub user: Arc<User>,
+    pub(crate) user: Arc<User>,
     /// Whether it has logged in, or connected while the default user had no password.
-    pub authenticated: bool,
+    pub(crate) authenticated: bool,
     pub(crate) login: Login,
     /// The transaction being queued, if any.
-    pub multi: Option<Multi>,
+    pub(crate) multi: Option<Multi>,
     /// The keys watched.
-    pub watching: Watching,
+    pub(crate) watching: Watching,
     /// Which replies are wanted.
-    pub replies: ReplyMode,
+    pub(crate) replies: ReplyMode,
     /// Whether its reads leave the access clock alone (CLIENT NO-TOUCH).
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
-    pub imports: bool,
+    pub(crate) imports: bool,
     /// What SYNC sends it.
     pub(crate) export: crate::state::snapshots::Export,
     /// What it has said of itself with REPLCONF.
@@ -153,26 +154,26 @@ pub struct Client {
     /// Whether its request runs again, after a wait for the feeds of followers.
     pub(crate) has_awaited_feeds: bool,
     /// Whether it is exempt from CLIENT PAUSE.
-    pub is_unpaused: bool,
+    pub(crate) is_unpaused: bool,
     /// Channels, patterns and shard channels subscribed to.
-    pub subscriptions: Subscriptions,
+    pub(crate) subscriptions: Subscriptions,
     /// The settings of CLIENT TRACKING.
-    pub tracking: Option<Tracked>,
+    pub(crate) tracking: Option<Tracked>,
     /// What it has prepared with HIMPORT.
     pub(crate) fieldsets: Option<Box<fieldsets::Fieldsets>>,
     /// The partitions it may have written to, for WAIT.
-    pub written: PartitionSet,
+    pub(crate) written: PartitionSet,
     /// Number of commands run for it.
-    pub commands: u64,
+    pub(crate) commands: u64,
     pub(crate) screening: screening::Screening,
 
     // Its requests whose replies have not been sent.
     /// The one that is running, or blocked.
-    pub request: InFlight,
+    pub(crate) request: InFlight,
     /// Those that are answered elsewhere.
-    pub pipeline: Pipeline,
+    pub(crate) pipeline: Pipeline,
     /// What must hold before the replies written so far may be sent.
-    pub conditions: Conditions,
+    pub(crate) conditions: Conditions,
     /// The replies that wait for these conditions.
     pub(crate) unconfirmed: Unconfirmed,
     /// What a forwarded request has done, for its client's node to count.
@@ -181,14 +182,14 @@ pub struct Client {
     pub(crate) stopwatch: Stopwatch,
 
     /// Whether it is being closed.
-    pub ending: Ending,
+    pub(crate) ending: Ending,
     /// Whether it closes because its socket has failed, or its input can no longer be parsed.
-    pub is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 impl Client {
     /// A client without a connection that may do everything, for requests of other nodes or of this node itself.
-    pub fn detached(state: &State) -> Client {
+    pub(crate) fn detached(state: &State) -> Client {
         Client::new(state.clients.detached(), Arc::clone(state.acl.peer()))
     }
 
@@ -219,7 +220,7 @@ impl Client {
     }
 
     /// A new connection of `user`, which must log in unless this user needs no password.
-    pub fn new(shared: Arc<ClientShared>, user: Arc<User>) -> Client {
+    pub(crate) fn new(shared: Arc<ClientShared>, user: Arc<User>) -> Client {
         let caller = match shared.has_flag(client_flag::EMBEDDED) {
             true => Caller::Embedded,
             false if is_importer(shared.id) => Caller::Importer,
@@ -261,7 +262,7 @@ impl Client {
 
     /// What a peer says about the request, if the client acts for one.
     #[inline(always)]
-    pub fn peer(&self) -> Option<&Peer> {
+    pub(crate) fn peer(&self) -> Option<&Peer> {
         if let Caller::Peer(peer) = &self.caller { Some(peer) } else { None }
     }
 
@@ -273,7 +274,7 @@ impl Client {
 
     /// Whether it acts for a peer.
     #[inline(always)]
-    pub fn is_peer(&self) -> bool {
+    pub(crate) fn is_peer(&self) -> bool {
         self.peer().is_some()
     }
 
@@ -317,29 +318,29 @@ impl Client {
     }
 
     /// Closes it once its replies are sent.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.ending = self.ending.max(Ending::AfterReplies);
     }
 
     /// Whether it is being closed.
     #[inline]
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.ending != Ending::No
     }
 
     /// Whether it has logged in and may do everything, so that no rights need to be checked.
     #[inline]
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.authenticated && self.user.is_free()
     }
 
     /// Whether it must log in before it can do anything.
-    pub fn needs_login(&self) -> bool {
+    pub(crate) fn needs_login(&self) -> bool {
         self.user.is_gone() || !self.authenticated && !self.user.is_open()
     }
 
     /// Logs the connection in as `user`.
-    pub fn log_in(&mut self, user: Arc<User>) {
+    pub(crate) fn log_in(&mut self, user: Arc<User>) {
         self.shared.labels.lock().user = user.name.to_vec();
         if let Some(tracked) = &self.tracking {
             tracked.tracker.note_login(&user);
@@ -349,13 +350,13 @@ impl Client {
     }
 
     /// Returns the connection to the default user.
-    pub fn log_out(&mut self, default: &Arc<User>) {
+    pub(crate) fn log_out(&mut self, default: &Arc<User>) {
         self.log_in(Arc::clone(default));
         self.authenticated = default.is_open();
     }
 
     /// Publishes the number of subscriptions for other threads.
-    pub fn note_subscriptions(&self) {
+    pub(crate) fn note_subscriptions(&self) {
         let counts = &self.shared.subscriptions;
         for (kind, count) in [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().zip(counts) {
             count.store(self.subscriptions.len(kind), Ordering::Relaxed);
@@ -364,23 +365,23 @@ impl Client {
 
     /// Call this when the running command ends subscriptions or flushes keys. Messages that are already in the client's
     /// inbox are then sent before the command's reply.
-    pub fn hear_less(&mut self) {
+    pub(crate) fn hear_less(&mut self) {
         self.request.hears_less = self.shared.has_mail();
     }
 
     /// Selects a database.
-    pub fn select(&mut self, db: usize) {
+    pub(crate) fn select(&mut self, db: usize) {
         self.db = db;
         self.shared.db.store(db, Ordering::Relaxed);
     }
 
     /// The database of its next request. A SELECT in a transaction being queued already counts.
-    pub fn present_db(&self) -> usize {
+    pub(crate) fn present_db(&self) -> usize {
         self.multi.as_ref().map_or(self.db, |multi| multi.db)
     }
 
     /// Publishes how much it has queued and watched, and how many commands it has run.
-    pub fn tell_figures(&self) {
+    pub(crate) fn tell_figures(&self) {
         let figures = &self.shared.figures;
         let multi = self.multi.as_ref();
         figures.queued.store(multi.map_or(0, |multi| multi.queue.len() + 1), Ordering::Relaxed);
@@ -391,7 +392,7 @@ impl Client {
     }
 
     /// Approximate memory in bytes, without its buffers.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         /// Approximate size of a watched key or a subscription.
         const NAME: usize = 128;
         /// Approximate size of a tracked prefix; prefixes are short and have much in common.
@@ -407,7 +408,7 @@ impl Client {
     }
 
     /// Whether the client runs on this machine.
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.shared.is_local()
     }
 

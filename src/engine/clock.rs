@@ -21,7 +21,7 @@ const MAX_READING_NS: u64 = 20_000;
 /// A worker's clock: a reading of the monotonic clock, and the Unix time that goes with it.
 pub struct Clock {
     /// The last reading as Unix time in ms.
-    pub unix_ms: i64,
+    pub(crate) unix_ms: i64,
     now_ns: u64,
     base_ns: u64,
     /// Unix time at `base_ns`, in ns: with whole milliseconds, two workers would differ by one.
@@ -36,7 +36,7 @@ pub struct Clock {
 
 impl Clock {
     /// A clock set to the node's time.
-    pub fn new() -> Clock {
+    pub(crate) fn new() -> Clock {
         let read = || (uptime_and_ticks(), time::changes(), unix_ns());
         // If the thread is interrupted between the readings, this clock would be ahead of the others by that time.
         let undisturbed =
@@ -48,7 +48,7 @@ impl Clock {
 
     /// Starts a batch: the time since the last reading counts for no command.
     #[inline]
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         let _ = self.lap();
         if self.now_ns - self.base_ns > RESYNC_INTERVAL_NS || self.changes != time::changes() {
             self.resync();
@@ -67,18 +67,18 @@ impl Clock {
     }
 
     /// The last reading, in ns since some moment.
-    pub fn now_ns(&self) -> u64 {
+    pub(crate) fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
     /// Updates `unix_ms` in the middle of a command, without ending the command's lap.
-    pub fn look(&mut self) {
+    pub(crate) fn look(&mut self) {
         self.unix_ms = self.unix_ms_at(self.read_ns());
     }
 
     /// Reads the clock and returns the ns since the last reading.
     #[inline]
-    pub fn lap(&mut self) -> u64 {
+    pub(crate) fn lap(&mut self) -> u64 {
         // Never go back: the counters of several processors may be a few ticks apart.
         let now_ns = self.read_ns().max(self.now_ns);
         let passed = now_ns - self.now_ns;

@@ -36,18 +36,18 @@ pub enum Flow {
 /// The environment in which a request runs.
 pub struct RequestContext<'s, 'c> {
     /// The node.
-    pub state: &'s State,
+    pub(crate) state: &'s State,
     /// The worker's counters.
-    pub stats: &'s WorkerStats,
+    pub(crate) stats: &'s WorkerStats,
     /// The connection.
-    pub client: &'c mut Client,
+    pub(crate) client: &'c mut Client,
     /// Its replies.
-    pub out: &'c mut Output,
+    pub(crate) out: &'c mut Output,
     /// The worker's clock.
-    pub clock: &'c mut Clock,
+    pub(crate) clock: &'c mut Clock,
     /// Lets the worker serve its other connections in the middle of this request, where that is possible. No
     /// partition may be held meanwhile.
-    pub pause: Option<&'c dyn Fn()>,
+    pub(crate) pause: Option<&'c dyn Fn()>,
 }
 
 impl<'s> RequestContext<'s, '_> {
@@ -70,7 +70,7 @@ impl<'s> RequestContext<'s, '_> {
     /// The keys in the `held` partitions, as the connection sees them. `routed` is what routing has already
     /// computed for them.
     #[inline(always)]
-    pub fn keys(&self, held: Held<'s>, routed: Routed) -> Keys<'s> {
+    pub(crate) fn keys(&self, held: Held<'s>, routed: Routed) -> Keys<'s> {
         let client = &*self.client;
         let mut keys = Keys::new(self.state, self.stats, held, routed, client.db, self.clock.unix_ms);
         keys.no_touch = client.no_touch;
@@ -82,7 +82,7 @@ impl<'s> RequestContext<'s, '_> {
     }
 
     /// Writes an error reply and counts the error by its code.
-    pub fn answer_error(&mut self, error: &CmdError) {
+    pub(crate) fn answer_error(&mut self, error: &CmdError) {
         self.out.error(error.text());
         record::error(self.state, self.stats, self.client, error.text(), false);
     }
@@ -101,7 +101,7 @@ fn with_client_features(client: &Client, node: Features) -> Features {
 #[derive(Clone, Copy, Default)]
 pub struct Prefetched {
     /// The result of [`table::find`](super::table::find).
-    pub row: Option<&'static Row>,
+    pub(crate) row: Option<&'static Row>,
     /// Its first key.
-    pub key: Option<Located>,
+    pub(crate) key: Option<Located>,
 }

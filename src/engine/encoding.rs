@@ -9,7 +9,7 @@ use crate::store::types::set::SetLimits;
 use crate::store::types::zset::ZSetLimits;
 
 /// The maximum sizes of the small encodings of all types.
-pub fn limits(state: &State) -> Limits {
+pub(crate) fn limits(state: &State) -> Limits {
     Limits {
         list: list_limits(state),
         hash: hash_limits(state),
@@ -20,13 +20,13 @@ pub fn limits(state: &State) -> Limits {
 
 /// The configured limits of the listpacks of lists.
 #[inline]
-pub fn list_limits(state: &State) -> ListLimits {
+pub(crate) fn list_limits(state: &State) -> ListLimits {
     ListLimits { max_listpack_size: state.config.int(id::LIST_MAX_LISTPACK_SIZE) as i32 }
 }
 
 /// The configured limits of the listpack encoding of hashes.
 #[inline]
-pub fn hash_limits(state: &State) -> HashLimits {
+pub(crate) fn hash_limits(state: &State) -> HashLimits {
     HashLimits {
         max_listpack_entries: state.config.size(id::HASH_MAX_LISTPACK_ENTRIES),
         max_listpack_value: state.config.size(id::HASH_MAX_LISTPACK_VALUE),
@@ -35,7 +35,7 @@ pub fn hash_limits(state: &State) -> HashLimits {
 
 /// The configured limits of the small encodings of sets.
 #[inline]
-pub fn set_limits(state: &State) -> SetLimits {
+pub(crate) fn set_limits(state: &State) -> SetLimits {
     SetLimits {
         max_intset_entries: state.config.size(id::SET_MAX_INTSET_ENTRIES),
         max_listpack_entries: state.config.size(id::SET_MAX_LISTPACK_ENTRIES),
@@ -45,7 +45,7 @@ pub fn set_limits(state: &State) -> SetLimits {
 
 /// The configured limits of the listpack encoding of sorted sets.
 #[inline]
-pub fn sorted_set_limits(state: &State) -> ZSetLimits {
+pub(crate) fn sorted_set_limits(state: &State) -> ZSetLimits {
     ZSetLimits {
         max_listpack_entries: state.config.size(id::ZSET_MAX_LISTPACK_ENTRIES),
         max_listpack_value: state.config.size(id::ZSET_MAX_LISTPACK_VALUE),

@@ -22,19 +22,19 @@ pub struct CmdError {
 
 impl CmdError {
     /// An error with a fixed text.
-    pub const fn new(text: &'static str) -> Self {
+    pub(crate) const fn new(text: &'static str) -> Self {
         CmdError { text: Cow::Borrowed(text.as_bytes()), counted: false, of_script: false }
     }
 
     /// An error with a generated text.
-    pub fn with(text: String) -> Self {
+    pub(crate) fn with(text: String) -> Self {
         CmdError { text: Cow::Owned(text.into_bytes()), counted: false, of_script: false }
     }
 
     /// An error that consists of `parts`, which may quote arbitrary bytes sent by the client.
     ///
     /// A part that contains a zero byte is cut off there, as in Redis.
-    pub fn quoting(parts: &[&[u8]]) -> Self {
+    pub(crate) fn quoting(parts: &[&[u8]]) -> Self {
         let shown = |part: &&[u8]| part.iter().copied().take_while(|byte| *byte != 0).collect::<Vec<u8>>();
         CmdError {
             text: Cow::Owned(parts.iter().flat_map(shown).collect()),
@@ -44,17 +44,17 @@ impl CmdError {
     }
 
     /// An error raised by a script; `counted` if the failed command has already been counted.
-    pub fn of_script(text: Vec<u8>, counted: bool) -> Self {
+    pub(crate) fn of_script(text: Vec<u8>, counted: bool) -> Self {
         CmdError { text: Cow::Owned(text), counted, of_script: true }
     }
 
     /// Whether the error was counted before the reply.
-    pub fn is_counted(&self) -> bool {
+    pub(crate) fn is_counted(&self) -> bool {
         self.counted
     }
 
     /// Whether the error was raised by a script; its text is then arbitrary.
-    pub fn is_of_script(&self) -> bool {
+    pub(crate) fn is_of_script(&self) -> bool {
         self.of_script
     }
 
@@ -65,7 +65,7 @@ impl CmdError {
     }
 
     /// The text, beginning with the code.
-    pub fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         &self.text
     }
 
@@ -84,67 +84,67 @@ impl fmt::Display for CmdError {
 }
 
 /// The key holds a value of a type that the command does not support.
-pub const WRONG_TYPE: CmdError =
+pub(crate) const WRONG_TYPE: CmdError =
     CmdError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 /// The arguments do not match the command's syntax.
-pub const SYNTAX: CmdError = CmdError::new("ERR syntax error");
+pub(crate) const SYNTAX: CmdError = CmdError::new("ERR syntax error");
 /// The argument is not a 64-bit integer.
-pub const NOT_AN_INTEGER: CmdError = CmdError::new("ERR value is not an integer or out of range");
+pub(crate) const NOT_AN_INTEGER: CmdError = CmdError::new("ERR value is not an integer or out of range");
 /// The argument is not a floating-point number.
-pub const NOT_A_FLOAT: CmdError = CmdError::new("ERR value is not a valid float");
+pub(crate) const NOT_A_FLOAT: CmdError = CmdError::new("ERR value is not a valid float");
 /// The result exceeds 64 bits.
-pub const OVERFLOW: CmdError = CmdError::new("ERR increment or decrement would overflow");
+pub(crate) const OVERFLOW: CmdError = CmdError::new("ERR increment or decrement would overflow");
 /// The decrement cannot be negated.
-pub const DECR_OVERFLOW: CmdError = CmdError::new("ERR decrement would overflow");
+pub(crate) const DECR_OVERFLOW: CmdError = CmdError::new("ERR decrement would overflow");
 /// The index is out of range.
-pub const OUT_OF_RANGE: CmdError = CmdError::new("ERR index out of range");
+pub(crate) const OUT_OF_RANGE: CmdError = CmdError::new("ERR index out of range");
 /// MULTI and WATCH inside MULTI. Unlike other refusals, these do not abort the transaction.
 pub(crate) const NESTED_MULTI: CmdError = CmdError::new("ERR MULTI calls can not be nested");
 pub(crate) const WATCH_IN_MULTI: CmdError = CmdError::new("ERR WATCH inside MULTI is not allowed");
 /// The command is not allowed inside MULTI.
-pub const NOT_IN_MULTI: CmdError = CmdError::new("ERR Command not allowed inside a transaction");
+pub(crate) const NOT_IN_MULTI: CmdError = CmdError::new("ERR Command not allowed inside a transaction");
 /// The key does not exist.
-pub const NO_SUCH_KEY: CmdError = CmdError::new("ERR no such key");
+pub(crate) const NO_SUCH_KEY: CmdError = CmdError::new("ERR no such key");
 /// Another client holds the lock of a key, or is first in line for it.
 pub(crate) const LOCKED: CmdError = CmdError::new("LOCKED the key is locked");
 /// The number is negative.
-pub const NOT_POSITIVE: CmdError = CmdError::new("ERR value is out of range, must be positive");
+pub(crate) const NOT_POSITIVE: CmdError = CmdError::new("ERR value is out of range, must be positive");
 /// The number is the minimum, which cannot be negated.
-pub const NOT_SYMMETRIC: CmdError = CmdError::new(
+pub(crate) const NOT_SYMMETRIC: CmdError = CmdError::new(
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
 );
 /// The number is out of range.
-pub const VALUE_OUT_OF_RANGE: CmdError = CmdError::new("ERR value is out of range");
+pub(crate) const VALUE_OUT_OF_RANGE: CmdError = CmdError::new("ERR value is out of range");
 /// The number of keys is not positive.
-pub const BAD_NUMKEYS: CmdError = CmdError::new("ERR numkeys should be greater than 0");
+pub(crate) const BAD_NUMKEYS: CmdError = CmdError::new("ERR numkeys should be greater than 0");
 /// The number of elements is not positive.
-pub const BAD_COUNT: CmdError = CmdError::new("ERR count should be greater than 0");
+pub(crate) const BAD_COUNT: CmdError = CmdError::new("ERR count should be greater than 0");
 /// The cursor is invalid.
-pub const BAD_CURSOR: CmdError = CmdError::new("ERR invalid cursor");
+pub(crate) const BAD_CURSOR: CmdError = CmdError::new("ERR invalid cursor");
 /// The result is NaN or infinite.
-pub const NAN_OR_INFINITY: CmdError = CmdError::new("ERR increment would produce NaN or Infinity");
+pub(crate) const NAN_OR_INFINITY: CmdError = CmdError::new("ERR increment would produce NaN or Infinity");
 /// The argument is NaN or infinite.
-pub const VALUE_NAN_OR_INFINITY: CmdError = CmdError::new("ERR value is NaN or Infinity");
+pub(crate) const VALUE_NAN_OR_INFINITY: CmdError = CmdError::new("ERR value is NaN or Infinity");
 /// The value of the field is not a 64-bit integer.
-pub const HASH_VALUE_NOT_AN_INTEGER: CmdError = CmdError::new("ERR hash value is not an integer");
+pub(crate) const HASH_VALUE_NOT_AN_INTEGER: CmdError = CmdError::new("ERR hash value is not an integer");
 /// The value of the field is not a number.
-pub const HASH_VALUE_NOT_A_FLOAT: CmdError = CmdError::new("ERR hash value is not a float");
+pub(crate) const HASH_VALUE_NOT_A_FLOAT: CmdError = CmdError::new("ERR hash value is not a float");
 /// The string would exceed proto-max-bulk-len.
-pub const STRING_TOO_LONG: CmdError =
+pub(crate) const STRING_TOO_LONG: CmdError =
     CmdError::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 /// There is not enough memory for the string.
-pub const NO_ROOM: CmdError = CmdError::new("ERR Insufficient memory, failed allocating the string");
+pub(crate) const NO_ROOM: CmdError = CmdError::new("ERR Insufficient memory, failed allocating the string");
 /// The offset is negative or too large.
-pub const BAD_OFFSET: CmdError = CmdError::new("ERR offset is out of range");
+pub(crate) const BAD_OFFSET: CmdError = CmdError::new("ERR offset is out of range");
 /// The number does not fit into 32 bits.
-pub const NOT_AN_INT32: CmdError =
+pub(crate) const NOT_AN_INT32: CmdError =
     CmdError::new("ERR value is out of range, value must between -2147483648 and 2147483647");
 /// Source and destination are the same.
-pub const SAME_OBJECT: CmdError = CmdError::new("ERR source and destination objects are the same");
+pub(crate) const SAME_OBJECT: CmdError = CmdError::new("ERR source and destination objects are the same");
 /// The database does not exist.
-pub const BAD_DB: CmdError = CmdError::new("ERR DB index is out of range");
+pub(crate) const BAD_DB: CmdError = CmdError::new("ERR DB index is out of range");
 /// The memory limit is reached and nothing can be evicted.
-pub const OOM: CmdError = CmdError::new("OOM command not allowed when used memory > 'maxmemory'.");
+pub(crate) const OOM: CmdError = CmdError::new("OOM command not allowed when used memory > 'maxmemory'.");
 
 /// [`OOM`] for a request in database `db`. If that is a cache with a quota, a second sentence names it.
 #[cold]
@@ -175,7 +175,7 @@ pub(crate) const PROCESS_IS_FULL: CmdError =
 /// A source is followed (REPLICAOF).
 pub(crate) const READ_ONLY: CmdError = CmdError::new("READONLY You can't write against a read only replica.");
 /// Too few replicas are in sync; see `min-replicas-to-write`.
-pub const FEW_COPIES: CmdError = CmdError::new("NOREPLICAS Not enough good replicas to write.");
+pub(crate) const FEW_COPIES: CmdError = CmdError::new("NOREPLICAS Not enough good replicas to write.");
 /// The node is loading its data.
 pub(crate) const LOADING: CmdError = CmdError::new("LOADING Redis is loading the dataset in memory");
 /// The last snapshot could not be saved; see `stop-writes-on-bgsave-error`.
@@ -185,58 +185,59 @@ pub(crate) const UNSAVED: CmdError = CmdError::new(
      snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
 );
 /// A node that has just started may not know the users and settings of its cluster yet.
-pub const LEARNING: CmdError =
+pub(crate) const LEARNING: CmdError =
     CmdError::new("LOADING this node has yet to hear from its cluster, which knows the users and settings");
 /// The client has not authenticated.
-pub const NO_AUTH: CmdError = CmdError::new("NOAUTH Authentication required.");
+pub(crate) const NO_AUTH: CmdError = CmdError::new("NOAUTH Authentication required.");
 /// EXEC after a command that could not be queued.
-pub const EXEC_ABORT: CmdError = CmdError::new("EXECABORT Transaction discarded because of previous errors.");
+pub(crate) const EXEC_ABORT: CmdError =
+    CmdError::new("EXECABORT Transaction discarded because of previous errors.");
 
 /// The timeout is not a number.
-pub const BAD_TIMEOUT: CmdError = CmdError::new("ERR timeout is not a float or out of range");
+pub(crate) const BAD_TIMEOUT: CmdError = CmdError::new("ERR timeout is not a float or out of range");
 /// The timeout in ms is not an integer.
-pub const BAD_TIMEOUT_MS: CmdError = CmdError::new("ERR timeout is not an integer or out of range");
+pub(crate) const BAD_TIMEOUT_MS: CmdError = CmdError::new("ERR timeout is not an integer or out of range");
 /// The timeout is negative.
-pub const NEGATIVE_TIMEOUT: CmdError = CmdError::new("ERR timeout is negative");
+pub(crate) const NEGATIVE_TIMEOUT: CmdError = CmdError::new("ERR timeout is negative");
 /// The timeout is too large.
-pub const TIMEOUT_OUT_OF_RANGE: CmdError = CmdError::new("ERR timeout is out of range");
+pub(crate) const TIMEOUT_OUT_OF_RANGE: CmdError = CmdError::new("ERR timeout is out of range");
 /// CLIENT KILL has found no client at an address.
 pub(crate) const NO_SUCH_CLIENT: CmdError = CmdError::new("ERR No such client");
 /// CLIENT TRACKING names no connection to redirect to.
 pub(crate) const NO_SUCH_TARGET: CmdError =
     CmdError::new("ERR The client ID you want redirect to does not exist");
 /// The client was unblocked by CLIENT UNBLOCK with ERROR.
-pub const UNBLOCKED: CmdError = CmdError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+pub(crate) const UNBLOCKED: CmdError = CmdError::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 /// The client was unblocked by REPLICAOF.
 pub(crate) const DEMOTED: CmdError = CmdError::new(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
 );
 
 /// A script exceeds its time limit `at` this or another node; `kill` is the command that stops it.
-pub fn busy(at: &str, kill: &str) -> CmdError {
+pub(crate) fn busy(at: &str, kill: &str) -> CmdError {
     CmdError::with(format!(
         "BUSY Redis is busy running a script{at}. You can only call {kill} KILL or SHUTDOWN NOSAVE."
     ))
 }
 
 /// EXEC was rejected for this reason.
-pub fn exec_refused(reason: &CmdError) -> CmdError {
+pub(crate) fn exec_refused(reason: &CmdError) -> CmdError {
     let reason = reason.text().strip_prefix(b"ERR ").unwrap_or(reason.text());
     CmdError::quoting(&[EXEC_REFUSED, reason])
 }
 
 /// The number of arguments of `command` is wrong.
-pub fn wrong_arity(command: &str) -> CmdError {
+pub(crate) fn wrong_arity(command: &str) -> CmdError {
     CmdError::with(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
 /// The expiry is zero, negative or exceeds 64 bits.
-pub fn bad_expire(command: &str) -> CmdError {
+pub(crate) fn bad_expire(command: &str) -> CmdError {
     CmdError::with(format!("ERR invalid expire time in '{command}' command"))
 }
 
 /// The subcommand is unknown or has the wrong number of arguments.
-pub fn bad_subcommand(container: &str, name: &[u8]) -> CmdError {
+pub(crate) fn bad_subcommand(container: &str, name: &[u8]) -> CmdError {
     let name = &name[..name.len().min(128)];
     CmdError::quoting(&[
         b"ERR unknown subcommand or wrong number of arguments for '",

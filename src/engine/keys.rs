@@ -33,15 +33,16 @@ mod write;
 
 pub(crate) use cached::Purpose;
 pub(crate) use copied::Lacking;
-pub use copied::{Fetched, Needed, matches};
-pub use long::Longs;
-pub use text::{Text, edit, text};
+pub(crate) use copied::{Fetched, Needed};
+pub(crate) use long::Longs;
+pub(crate) use text::edit;
+pub use text::{Text, text};
 pub(crate) use undo::Stray;
 
 use super::error::{CmdError, WRONG_TYPE};
 use crate::config::id;
 use crate::state::State;
-use crate::state::keyspace::access::{AccessClock, Recorder};
+use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::lazyfree::Garbage;
 use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
@@ -63,13 +64,13 @@ use std::ptr::NonNull;
 #[derive(Clone, Copy, Debug)]
 pub struct Located {
     /// Its partition.
-    pub partition: u8,
+    pub(crate) partition: u8,
     /// Its hash.
-    pub hash: u32,
+    pub(crate) hash: u32,
     /// The index of its partition among those held, once they are.
-    pub held_at: u8,
+    pub(crate) held_at: u8,
     /// Where its entry seemed to be at the last lookup.
-    pub seen: Place,
+    pub(crate) seen: Place,
     /// The address of its bytes.
     at: NonZeroUsize,
     len: usize,
@@ -79,7 +80,7 @@ impl Located {
     /// Computes the partition and hash of `key`.
     // Inlined, as a caller that copies the result from memory would wait for its single bytes to be stored.
     #[inline(always)]
-    pub fn new(key: &[u8]) -> Located {
+    pub(crate) fn new(key: &[u8]) -> Located {
         Located {
             partition: partition_of(key),
             hash: hash(key),
@@ -110,32 +111,32 @@ impl Located {
 
     /// Whether this was made from these very bytes, not from equal bytes elsewhere.
     #[inline]
-    pub fn is(&self, key: &[u8]) -> bool {
+    pub(crate) fn is(&self, key: &[u8]) -> bool {
         self.at == NonNull::from(key).addr() && self.len == key.len()
     }
 }
 
 /// The keys of a request, in its order, with what routing has computed for them.
-pub type Routed = SmallVec<[Located; 1]>;
+pub(crate) type Routed = SmallVec<[Located; 1]>;
 
 /// The keys of one command, transaction or script.
 pub struct Keys<'a> {
     /// The database in which keys are looked up.
-    pub db: usize,
+    pub(crate) db: usize,
     /// Unix time in ms, constant during a command.
-    pub now_ms: i64,
+    pub(crate) now_ms: i64,
     /// Keys that expire at this Unix time in ms or earlier do not exist. It follows from `now_ms` and `sight`.
-    pub due_ms: i64,
+    pub(crate) due_ms: i64,
     sight: Sight,
     /// Number of changes so far.
-    pub dirty: u64,
+    pub(crate) dirty: u64,
     /// The client that runs the command.
-    pub author: Author,
+    pub(crate) author: Author,
     /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Whether this reads a replica's copy, in which nothing may change: expired keys are ignored, not
     /// removed.
-    pub looks_only: bool,
+    pub(crate) looks_only: bool,
     /// What the running request is for; only named caches need to know.
     pub(crate) purpose: Purpose,
     /// The databases in which the rules of named caches apply.
@@ -238,7 +239,7 @@ fn object_mut<T: Stored>(entry: &mut Entry) -> Result<&mut T, CmdError> {
 impl<'a> Keys<'a> {
     /// Creates the keys for the `held` partitions. `routed` is what routing has already computed for them.
     #[inline(always)]
-    pub fn new(
+    pub(crate) fn new(
         state: &'a State,
         stats: &'a WorkerStats,
         held: Held<'a>,
@@ -272,7 +273,7 @@ impl<'a> Keys<'a> {
 
     /// Makes `key` the only one, with the `guard` of its partition. There must be no keys yet.
     #[inline(always)]
-    pub fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
+    pub(crate) fn hold_only(&mut self, key: Located, guard: Guard<'a>) {
         debug_assert!(self.held.is_empty() && self.routed.is_empty());
         debug_assert!(!self.held.spilled() && !self.routed.spilled());
         // Both lists are empty and inline, so their destructors can be skipped without a leak.
@@ -301,7 +302,7 @@ impl<'a> Keys<'a> {
 
     /// The partitions that are held.
     #[inline]
-    pub fn held(&self) -> &Held<'a> {
+    pub(crate) fn held(&self) -> &Held<'a> {
         &self.held
     }
 
@@ -312,20 +313,20 @@ impl<'a> Keys<'a> {
 
     /// The node.
     #[inline]
-    pub fn state(&self) -> &'a State {
+    pub(crate) fn state(&self) -> &'a State {
         self.state
     }
 
     /// The worker's counters.
     #[inline]
-    pub fn stats(&self) -> &'a WorkerStats {
+    pub(crate) fn stats(&self) -> &'a WorkerStats {
         self.stats
     }
 
     /// Prefetches the entries of all keys if there are several, which would otherwise be waited for one after
     /// the other.
     #[inline(always)]
-    pub fn prefetch(&self) {
+    pub(crate) fn prefetch(&self) {
         if self.routed.len() > 1 {
             self.prefetch_several();
         }
@@ -344,12 +345,12 @@ impl<'a> Keys<'a> {
     }
 
     /// Forgets the routed keys, as the next command on the same partitions has others.
-    pub fn forget_routed(&mut self) {
+    pub(crate) fn forget_routed(&mut self) {
         self.routed.clear();
     }
 
     /// Checks for keys of `dbs` that blocked clients wait for and that appeared without [`Keys::modified`].
-    pub fn appeared(&mut self, dbs: impl IntoIterator<Item = usize> + Clone) {
+    pub(crate) fn appeared(&mut self, dbs: impl IntoIterator<Item = usize> + Clone) {
         let mut ready = Vec::new();
         self.each_partition(|_, partition| {
             for db in dbs.clone() {
@@ -365,7 +366,7 @@ impl<'a> Keys<'a> {
     /// what the answer has to wait for.
     #[inline(always)]
     #[must_use]
-    pub fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
+    pub(crate) fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
         self.unlock(waits).unwrap_or_default()
     }
 
@@ -424,25 +425,25 @@ impl<'a> Keys<'a> {
 
     /// The entry of `key`, to read its value. Counts a hit or miss and updates the access clock.
     #[inline(always)]
-    pub fn read(&mut self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn read(&mut self, key: &[u8]) -> Option<&Entry> {
         self.look_up(key, !self.no_touch).map(|entry| &*entry)
     }
 
     /// The entry of `key`, to report on it. Counts no hit or miss and leaves the access clock alone.
-    pub fn peek_and_expire(&mut self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn peek_and_expire(&mut self, key: &[u8]) -> Option<&Entry> {
         self.alive(key, false, false).map(|entry| &*entry)
     }
 
     /// Counts an access to `key` and updates its access clock, even with CLIENT NO-TOUCH; false if there is
     /// no such key.
-    pub fn touch(&mut self, key: &[u8]) -> bool {
+    pub(crate) fn touch(&mut self, key: &[u8]) -> bool {
         self.look_up(key, true).is_some()
     }
 
     /// The entry of `key`, to read something other than its value, or if the caller updates the access clock
     /// itself. Counts a hit or miss.
     #[inline]
-    pub fn read_untouched(&mut self, key: &[u8]) -> Option<&mut Entry> {
+    pub(crate) fn read_untouched(&mut self, key: &[u8]) -> Option<&mut Entry> {
         self.look_up(key, false)
     }
 
@@ -507,7 +508,7 @@ impl<'a> Keys<'a> {
 
     /// The entry of `key`, to look at it while other entries are borrowed. Counts no hit or miss and leaves
     /// the access clock alone.
-    pub fn peek(&self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn peek(&self, key: &[u8]) -> Option<&Entry> {
         let (at, h) = self.held_at(key)?;
         self.held[at].1.dbs[self.db].find(h, key).filter(|entry| !entry.is_expired(self.due_ms))
     }
@@ -515,7 +516,7 @@ impl<'a> Keys<'a> {
     /// The entry of `key`, to change it in place. Updates the access clock. Call [`Keys::modified`]
     /// afterwards.
     #[inline]
-    pub fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
+    pub(crate) fn entry_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
         let (at, place) = self.place_to_change(key)?;
         self.entry_at(at, place, !self.no_touch)
     }
@@ -529,28 +530,28 @@ impl<'a> Keys<'a> {
     }
 
     /// Whether `key` exists. Counts no hit or miss.
-    pub fn exists(&mut self, key: &[u8]) -> bool {
+    pub(crate) fn exists(&mut self, key: &[u8]) -> bool {
         self.place(key).is_some()
     }
 
     /// The string of `key`, to read it.
-    pub fn read_text(&mut self, key: &[u8]) -> Result<Option<Text<'_>>, CmdError> {
+    pub(crate) fn read_text(&mut self, key: &[u8]) -> Result<Option<Text<'_>>, CmdError> {
         self.read(key).map(text).transpose()
     }
 
     /// The object of `key`, to read it.
-    pub fn read_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&T>, CmdError> {
+    pub(crate) fn read_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&T>, CmdError> {
         self.read(key).map(object).transpose()
     }
 
     /// The object of `key`, to look at it while others are borrowed. Counts no hit or miss.
-    pub fn peek_as<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, CmdError> {
+    pub(crate) fn peek_as<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, CmdError> {
         self.peek(key).map(object).transpose()
     }
 
     /// The object of `key`, to change it. Call [`Keys::modified`] afterwards, and [`Keys::remove`] if it is
     /// empty then.
-    pub fn update_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&mut T>, CmdError> {
+    pub(crate) fn update_as<T: Stored>(&mut self, key: &[u8]) -> Result<Option<&mut T>, CmdError> {
         match self.entry_mut(key) {
             None => Ok(None),
             Some(entry) => object_mut(entry).map(Some),
@@ -559,14 +560,14 @@ impl<'a> Keys<'a> {
 
     /// The object of `key`, to change it. Creates an empty one if there is none; the caller must not leave it
     /// empty.
-    pub fn create_as<T: Stored>(&mut self, key: &[u8]) -> Result<&mut T, CmdError> {
+    pub(crate) fn create_as<T: Stored>(&mut self, key: &[u8]) -> Result<&mut T, CmdError> {
         self.create_with(key, T::default)
     }
 
     /// The object of `key`, to change it. If there is none, `make` creates one; the caller must not leave it
     /// empty.
     #[inline]
-    pub fn create_with<T: Stored>(
+    pub(crate) fn create_with<T: Stored>(
         &mut self,
         key: &[u8],
         make: impl FnOnce() -> T,
@@ -599,7 +600,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Whether `key` of database `db` is present but expired.
-    pub fn is_expired_in(&self, db: usize, key: &[u8]) -> bool {
+    pub(crate) fn is_expired_in(&self, db: usize, key: &[u8]) -> bool {
         let Some(at) = self.index_of(self.state.keyspace.partition_of(db, key)) else { return false };
         self.held[at].1.dbs[db]
             .find(hash(key), key)
@@ -608,7 +609,7 @@ impl<'a> Keys<'a> {
 
     /// Whether expired keys may be removed. During a pause nothing may change, and during an import nothing
     /// may be removed: then they are only ignored.
-    pub fn may_expire(&self) -> bool {
+    pub(crate) fn may_expire(&self) -> bool {
         !self.looks_only
             && self.state.pause.at(self.now_ms).is_none()
             && self.sight == Sight::Present
@@ -617,7 +618,7 @@ impl<'a> Keys<'a> {
 
     /// Whether a key with this expiry time, a Unix time in ms, is gone at once. During an import it stays, as
     /// the source decides when it is removed.
-    pub fn is_past(&self, at_ms: i64) -> bool {
+    pub(crate) fn is_past(&self, at_ms: i64) -> bool {
         at_ms <= self.due_ms && !self.state.config.flag(id::IMPORT_MODE)
     }
 
@@ -635,11 +636,6 @@ impl<'a> Keys<'a> {
             self.rare().ready.extend(expiry.ready);
         }
         self.bury(expiry.dead);
-    }
-
-    /// The clock that records accesses, unless the policy is adaptive.
-    pub fn clock(&self) -> AccessClock {
-        AccessClock::of_db(self.state, self.db)
     }
 
     /// What records the uses of keys in the present database.

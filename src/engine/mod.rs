@@ -16,22 +16,22 @@
 //!
 //! The commands themselves are in `command/`. They work with [`table::command::Cx`], [`keys`], [`parse`] and [`error`].
 
-pub mod admit;
+pub(crate) mod admit;
 pub mod client;
 pub mod clock;
 pub mod context;
-pub mod encoding;
+pub(crate) mod encoding;
 pub mod error;
 pub mod keys;
 pub(crate) mod memcache;
 pub mod parse;
 pub mod place;
-pub mod pubsub;
-pub mod record;
+pub(crate) mod pubsub;
+pub(crate) mod record;
 pub mod replay;
 pub mod reply;
 pub mod run;
-pub mod scan;
+pub(crate) mod scan;
 pub mod settle;
 pub mod table;
 pub(crate) mod tagged;

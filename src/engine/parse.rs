@@ -10,23 +10,23 @@ pub fn int(arg: &[u8]) -> Result<i64, CmdError> {
 }
 
 /// Parses a floating-point number.
-pub fn float(arg: &[u8]) -> Result<f64, CmdError> {
+pub(crate) fn float(arg: &[u8]) -> Result<f64, CmdError> {
     number::parse_f64(arg).ok_or(error::NOT_A_FLOAT)
 }
 
 /// Parses a non-negative integer; all failures give the same error.
-pub fn non_negative(arg: &[u8]) -> Result<usize, CmdError> {
+pub(crate) fn non_negative(arg: &[u8]) -> Result<usize, CmdError> {
     at_least(0, arg, error::NOT_POSITIVE)
 }
 
 /// Parses an integer of at least `least`; returns the error `otherwise` on failure.
-pub fn at_least(least: usize, arg: &[u8], otherwise: CmdError) -> Result<usize, CmdError> {
+pub(crate) fn at_least(least: usize, arg: &[u8], otherwise: CmdError) -> Result<usize, CmdError> {
     let number = number::parse_i64(arg).and_then(|n| usize::try_from(n).ok());
     number.filter(|&n| n >= least).ok_or(otherwise)
 }
 
 /// Parses an integer that can be negated.
-pub fn symmetric(arg: &[u8]) -> Result<i64, CmdError> {
+pub(crate) fn symmetric(arg: &[u8]) -> Result<i64, CmdError> {
     match int(arg)? {
         i64::MIN => Err(error::NOT_SYMMETRIC),
         n => Ok(n),
@@ -34,20 +34,20 @@ pub fn symmetric(arg: &[u8]) -> Result<i64, CmdError> {
 }
 
 /// Parses the number of one of `databases` databases.
-pub fn database(arg: &[u8], databases: usize) -> Result<usize, CmdError> {
+pub(crate) fn database(arg: &[u8], databases: usize) -> Result<usize, CmdError> {
     let number = i32::try_from(int(arg)?).map_err(|_| error::NOT_AN_INT32)?;
     usize::try_from(number).ok().filter(|db| *db < databases).ok_or(error::BAD_DB)
 }
 
 /// Whether `arg` is `word`, ignoring case.
 #[inline]
-pub fn is(arg: &[u8], word: &str) -> bool {
+pub(crate) fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 
 /// The units of time arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Time {
+pub(crate) enum Time {
     /// Seconds from now.
     Seconds,
     /// Milliseconds from now.
@@ -60,14 +60,14 @@ pub enum Time {
 
 impl Time {
     /// The unit for an option word (EX, PX, EXAT, PXAT).
-    pub fn of_option(word: &[u8]) -> Option<Time> {
+    pub(crate) fn of_option(word: &[u8]) -> Option<Time> {
         [("ex", Time::Seconds), ("px", Time::Millis), ("exat", Time::UnixSeconds), ("pxat", Time::UnixMillis)]
             .into_iter()
             .find_map(|(name, time)| is(word, name).then_some(time))
     }
 
     /// Converts an amount to Unix time in ms. If the result exceeds 64 bits, the error names `command`.
-    pub fn to_unix_ms(self, amount: i64, now_ms: i64, command: &str) -> Result<i64, CmdError> {
+    pub(crate) fn to_unix_ms(self, amount: i64, now_ms: i64, command: &str) -> Result<i64, CmdError> {
         let in_ms = match self {
             Time::Seconds | Time::UnixSeconds => amount.checked_mul(1000),
             Time::Millis | Time::UnixMillis => Some(amount),
@@ -80,7 +80,7 @@ impl Time {
     }
 
     /// [`Time::to_unix_ms`] for an argument that must be positive.
-    pub fn positive_to_unix_ms(self, arg: &[u8], now_ms: i64, command: &str) -> Result<i64, CmdError> {
+    pub(crate) fn positive_to_unix_ms(self, arg: &[u8], now_ms: i64, command: &str) -> Result<i64, CmdError> {
         match int(arg)? {
             ..=0 => Err(error::bad_expire(command)),
             amount => self.to_unix_ms(amount, now_ms, command),
@@ -123,7 +123,7 @@ impl<'a> Expiry<'a> {
 }
 
 /// The argument after the option at `*at`; advances `*at` to it.
-pub fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError> {
+pub(crate) fn operand<'a>(args: &Args<'a>, at: &mut usize) -> Result<&'a [u8], CmdError> {
     *at += 1;
     args.get(*at).ok_or(error::SYNTAX)
 }

@@ -11,13 +11,13 @@
 pub(crate) mod aware;
 pub(crate) mod confined;
 mod copies;
-pub mod distributed;
-pub mod forwarded;
+pub(crate) mod distributed;
+pub(crate) mod forwarded;
 pub(crate) mod leased;
 pub(crate) mod locked;
 pub(crate) mod merge;
 pub(crate) mod messages;
-pub mod redirect;
+pub(crate) mod redirect;
 pub(crate) mod rounds;
 mod single;
 pub(crate) mod stages;
@@ -28,7 +28,7 @@ pub(crate) mod waves;
 mod way;
 mod whole;
 
-pub use transaction::forward_transaction;
+pub(crate) use transaction::forward_transaction;
 pub(super) use whole::{changes_at_once, end_whole, tells_of_this_node};
 
 use super::client::Client;
@@ -60,7 +60,12 @@ const MAX_GUESSED_BYTES: usize = 16 << 10;
 /// Forwards a request if it must not run here. Returns `None` if it may run here. The caller holds its
 /// partitions, `held`.
 #[inline(always)]
-pub fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &Held<'_>) -> Option<Flow> {
+pub(crate) fn forward(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    held: &Held<'_>,
+) -> Option<Flow> {
     if context.state.cluster.is_on() { forward_in_turn(context, row, args, held) } else { None }
 }
 
@@ -168,7 +173,7 @@ fn is_staged(context: &RequestContext, command: &Command, args: Args, held: &Hel
 
 /// Whether a request has keys and other nodes serve all of them.
 #[cold]
-pub fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -> bool {
+pub(crate) fn runs_elsewhere(context: &RequestContext, command: &Command, args: Args) -> bool {
     if context.client.is_peer() || !context.state.cluster.is_on() {
         return false;
     }
@@ -274,7 +279,7 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
 }
 
 /// Whether this node serves any of these parts. They run in order, once the whole batch has been looked at.
-pub fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
+pub(crate) fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
     parts.iter().any(|part| match part.target {
         Target::Partition(partition) => cluster.leads(partition),
         Target::Node(node) => node == cluster.me(),

@@ -3,16 +3,16 @@
 use super::error::CmdError;
 use super::table::command::Command;
 use super::table::facts::Fact;
-pub use crate::state::pubsub::notice::Message;
+pub(crate) use crate::state::pubsub::notice::Message;
 
 /// Whether a command is allowed on a RESP2 connection with subscriptions, where other replies could not be
 /// distinguished from messages.
-pub fn allowed_while_subscribed(command: &Command) -> bool {
+pub(crate) fn allowed_while_subscribed(command: &Command) -> bool {
     command.is(Fact::Subscribes) || command.is(Fact::WhileSubscribed)
 }
 
 /// The error for any other command.
-pub fn not_while_subscribed(command: &Command) -> CmdError {
+pub(crate) fn not_while_subscribed(command: &Command) -> CmdError {
     CmdError::with(format!(
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
         command.name
@@ -20,6 +20,6 @@ pub fn not_while_subscribed(command: &Command) -> CmdError {
 }
 
 /// Whether a command replies with messages, which are sent even if the client has disabled replies.
-pub fn answers_by_messages(command: &Command) -> bool {
+pub(crate) fn answers_by_messages(command: &Command) -> bool {
     command.is(Fact::Subscribes)
 }

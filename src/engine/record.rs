@@ -27,11 +27,11 @@ use std::sync::atomic::Ordering;
 
 /// What a command cost.
 #[derive(Clone, Copy, Debug)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// How long it took, in ns.
-    pub nanos: u64,
+    pub(crate) nanos: u64,
     /// Length of its reply in bytes.
-    pub reply: usize,
+    pub(crate) reply: usize,
 }
 
 /// Counts a call of a command. A blocked command counts once it is served.
@@ -115,7 +115,7 @@ pub(crate) fn if_error(state: &State, stats: &WorkerStats, db: usize, reply: &[u
 /// Records a command that ran, in the logs and for monitors. A blocked command is recorded once it is served, but
 /// monitors see it at once.
 #[inline(always)]
-pub fn ran(context: &mut RequestContext, row: &Row, args: Args, cost: Cost) {
+pub(crate) fn ran(context: &mut RequestContext, row: &Row, args: Args, cost: Cost) {
     if context.client.report.is_on() {
         return report::ran(context.client, row, args, cost);
     }
@@ -141,7 +141,7 @@ fn watched(context: &RequestContext, command: &Command, args: Args, cost: Cost) 
 
 /// Shows a command to the monitors if another node runs it for a client of this node.
 #[inline]
-pub fn passed_on(context: &RequestContext, row: &Row, args: Args) {
+pub(crate) fn passed_on(context: &RequestContext, row: &Row, args: Args) {
     context.client.shared.command.store(row.id, Ordering::Relaxed);
     // Scripts are hidden where they run, as they are shown before their commands.
     let flags = row.command.flags;
@@ -166,24 +166,12 @@ fn is_shown_elsewhere(context: &RequestContext) -> bool {
 /// Records a memcached request. `bytes` is the whole request, `began_ns` its start and `reply` the length of
 /// its reply.
 #[inline]
-pub fn memcached(context: &mut RequestContext, bytes: &[u8], began_ns: u64, reply: usize) {
+pub(crate) fn memcached(context: &mut RequestContext, bytes: &[u8], began_ns: u64, reply: usize) {
     memcached_with_data(context, bytes.len(), began_ns, reply, || text_words_and_data(bytes));
 }
 
 /// Records a memcached request of the given length. `words` describes it for MONITOR; without words it is not
-/// shown.
-#[inline]
-pub fn memcached_as(
-    context: &mut RequestContext,
-    extent: usize,
-    began_ns: u64,
-    reply: usize,
-    words: impl FnOnce() -> OwnedArgs,
-) {
-    memcached_with_data(context, extent, began_ns, reply, || (words(), None));
-}
-
-/// [`memcached_as`] with the request's data apart from its words. It may be huge, and only monitors get all of it.
+/// shown. They leave out the request's data, which may be huge: only monitors get all of it.
 #[inline]
 pub(crate) fn memcached_with_data<'d>(
     context: &mut RequestContext,
@@ -268,7 +256,14 @@ const HIDDEN_FROM_MONITOR: super::table::command::Flags = flag::SKIP_MONITOR.or(
 
 /// Records an answered command of the connection `client`, which need not be the one whose turn this is.
 #[inline(always)]
-pub fn served(state: &State, stats: &WorkerStats, client: &ClientShared, row: &Row, args: Args, cost: Cost) {
+pub(crate) fn served(
+    state: &State,
+    stats: &WorkerStats,
+    client: &ClientShared,
+    row: &Row,
+    args: Args,
+    cost: Cost,
+) {
     let config = &state.config;
     if config.flag(id::LATENCY_TRACKING) {
         let histogram = stats.commands[row.id].latency.get_or_init(Box::<Histogram>::default);
@@ -365,7 +360,7 @@ fn note(state: &State, shared: &ClientShared, noted: &Noted, cost: Cost) {
 
 /// Shows a request to the monitors: `+<time> [<db> <addr>] "<arg>" ...`.
 #[cold]
-pub fn monitor(state: &State, client: &Client, command: &Command, args: Args) {
+pub(crate) fn monitor(state: &State, client: &Client, command: &Command, args: Args) {
     show(state, client, args, &|index| command.inspect.hides(args, index));
 }
 
@@ -393,7 +388,7 @@ fn tell(state: &State, db: usize, addr: &str, args: Args, hidden: &dyn Fn(usize)
 }
 
 /// Appends `bytes` as they appear between quotes in a configuration file or in MONITOR.
-pub fn escape(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     for &byte in bytes {
         match byte {
             b'\\' | b'"' => out.extend_from_slice(&[b'\\', byte]),

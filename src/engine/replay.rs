@@ -36,11 +36,6 @@ mod tests;
 
 /// The partition on which replicas can run this request themselves with the same result: everything it reads
 /// lies in that partition, and it is deterministic.
-pub fn is_replayed(command: &Command, args: Args) -> Option<u8> {
-    replayed_in(&Sharding::default(), 0, command, args)
-}
-
-/// [`is_replayed`] for a request in database `db`, which may be unsharded.
 pub(crate) fn replayed_in(sharding: &Sharding, db: usize, command: &Command, args: Args) -> Option<u8> {
     if !command.flags.has(flag::WRITE) || command.flags.any(flag::SCRIPT | flag::BY_RESULT) {
         return None;
@@ -49,13 +44,13 @@ pub(crate) fn replayed_in(sharding: &Sharding, db: usize, command: &Command, arg
 }
 
 /// Applies effects to partitions this node keeps copies of.
-pub struct Replayer {
+pub(crate) struct Replayer {
     client: Client,
     out: Output,
     /// Made at its first use, and taken out meanwhile: setting a clock takes longer than applying a change.
     clock: Option<Clock>,
     /// The client whose changes these are.
-    pub author: Author,
+    pub(crate) author: Author,
     /// Whether it writes new effects for what it applies, so that the given ones need not be passed on. These may not
     /// suit a replica that lacks their keys during a move, or a follower, which must be told which commands it may run.
     pub(crate) records: bool,
@@ -65,11 +60,11 @@ pub struct Replayer {
 
 /// An effect that cannot be decoded: the copy is useless from here on.
 #[derive(Debug, PartialEq, Eq)]
-pub struct BadEffect;
+pub(crate) struct BadEffect;
 
 impl Replayer {
     /// Creates a replayer for `state`.
-    pub fn new(state: &State) -> Replayer {
+    pub(crate) fn new(state: &State) -> Replayer {
         let client = Client::new(state.clients.stand_in(), Arc::clone(state.acl.peer()));
         Replayer {
             client,
@@ -83,7 +78,7 @@ impl Replayer {
 
     /// Applies the effects of one entry to a locked partition. Publishes nothing, as the primary does that.
     /// `stats` are discarded, as no client asked this node.
-    pub fn apply<'s>(
+    pub(crate) fn apply<'s>(
         &mut self,
         state: &'s State,
         stats: &'s WorkerStats,
@@ -119,7 +114,7 @@ impl Replayer {
     /// Applies the change of a distributed transaction at the partition's primary, including events and
     /// invalidations. Adds keys that clients wait for to `ready`. The caller informs the replicas. `None` if
     /// the change cannot be decoded.
-    pub fn change<'s>(
+    pub(crate) fn change<'s>(
         &mut self,
         state: &'s State,
         stats: &'s WorkerStats,

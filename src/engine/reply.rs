@@ -160,7 +160,7 @@ impl<'s> Delivery<'s> {
 
 /// The size limit of a reply whose number of elements the client chooses freely. Without it, a short request
 /// could exhaust the memory.
-pub struct Bound {
+pub(crate) struct Bound {
     /// Output size at which the connection is closed, if such a limit applies to this output.
     closing: Option<usize>,
 }
@@ -172,14 +172,14 @@ impl Bound {
     const MAX_ELEMENTS: u64 = 1 << 24;
 
     /// The limit for the current command.
-    pub fn of(cx: &Cx) -> Bound {
+    pub(crate) fn of(cx: &Cx) -> Bound {
         let is_own = !cx.client.is_peer() && !cx.client.request.in_script;
         Bound { closing: limits::hard_limit(cx.state, &cx.client.shared).filter(|_| is_own) }
     }
 
     /// Number of random elements to draw from `len` for the count of HRANDFIELD and similar commands. A
     /// negative count allows repetitions.
-    pub fn draws(&self, count: i64, len: usize) -> Result<usize, CmdError> {
+    pub(crate) fn draws(&self, count: i64, len: usize) -> Result<usize, CmdError> {
         match (count.unsigned_abs(), usize::try_from(count)) {
             (_, Ok(count)) => Ok(count.min(len)),
             (count, Err(_)) if count <= Bound::MAX_ELEMENTS || self.closing.is_some() => Ok(count as usize),
@@ -189,13 +189,13 @@ impl Bound {
 
     /// Whether the reply may still grow.
     #[inline]
-    pub fn has_room(&self, out: &Output) -> bool {
+    pub(crate) fn has_room(&self, out: &Output) -> bool {
         !out.is_cut() && out.len() < Bound::MAX_BYTES.min(self.closing.unwrap_or(usize::MAX))
     }
 
     /// Completes the reply; returns an error if it was cut off. If the connection is closed for exceeding its
     /// limit, no error is needed.
-    pub fn end(&self, out: &Output) -> Result<(), CmdError> {
+    pub(crate) fn end(&self, out: &Output) -> Result<(), CmdError> {
         if self.has_room(out) || self.closing.is_some_and(|most| out.len() >= most) {
             Ok(())
         } else {

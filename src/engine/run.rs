@@ -5,10 +5,10 @@
 //! A request waits only briefly for its locks. If it does not get all, nothing is done, and the request is called again.
 
 pub(crate) mod ahead;
-pub mod blocking;
+pub(crate) mod blocking;
 pub(super) mod exec;
 pub mod multi;
-pub mod script_run;
+pub(crate) mod script_run;
 pub(super) mod scripted;
 pub(crate) mod sliced;
 pub(crate) mod strain;

@@ -41,16 +41,16 @@ pub(crate) fn partition_at(cursor: u64) -> Option<u8> {
 }
 
 /// The options.
-pub struct Options<'a> {
+pub(crate) struct Options<'a> {
     /// Approximate number of elements to visit.
-    pub count: usize,
+    pub(crate) count: usize,
     pattern: Option<Glob<&'a [u8]>>,
 }
 
 impl<'a> Options<'a> {
     /// Parses `[MATCH pattern] [COUNT count]` from argument `from` on. Other options are passed to `more`
     /// with their index, which `more` advances past their operands; it returns false for unknown options.
-    pub fn parse(
+    pub(crate) fn parse(
         args: Args<'a>,
         from: usize,
         mut more: impl FnMut(&Args<'a>, &mut usize) -> Result<bool, CmdError>,
@@ -82,25 +82,25 @@ impl<'a> Options<'a> {
 
     /// Whether the name of an element matches the pattern.
     #[inline]
-    pub fn accepts(&self, name: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, name: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|glob| glob.matches(name))
     }
 
     /// The pattern, unless it matches everything.
-    pub fn pattern(&self) -> Option<&'a [u8]> {
+    pub(crate) fn pattern(&self) -> Option<&'a [u8]> {
         self.pattern.as_ref().map(|glob| *glob.pattern())
     }
 }
 
 /// The COUNT of a SCAN request, as far as its options are valid.
-pub fn count(args: Args) -> usize {
+pub(crate) fn count(args: Args) -> usize {
     let given = (2..args.len().saturating_sub(1)).find(|at| is(&args[*at], "count"));
     let given = given.and_then(|at| parse::int(&args[at + 1]).ok()?.try_into().ok());
     given.unwrap_or(COUNT)
 }
 
 /// Parses a cursor.
-pub fn cursor(arg: &[u8]) -> Result<u64, CmdError> {
+pub(crate) fn cursor(arg: &[u8]) -> Result<u64, CmdError> {
     parse_u64_as_c(arg).ok_or(error::BAD_CURSOR)
 }
 
@@ -112,31 +112,31 @@ pub struct Reply {
 
 impl Reply {
     /// Creates a reply without elements, in the protocol version of `out`.
-    pub fn new(out: &Output) -> Reply {
+    pub(crate) fn new(out: &Output) -> Reply {
         let mut elements = Output::new(out.proto);
         elements.bound();
         Reply { elements, len: 0 }
     }
 
     /// Adds an element.
-    pub fn push(&mut self, element: Element<'_>) {
+    pub(crate) fn push(&mut self, element: Element<'_>) {
         reply::element(&mut self.elements, element);
         self.len += 1;
     }
 
     /// Adds an element written by `write`.
-    pub fn push_with(&mut self, write: impl FnOnce(&mut Output)) {
+    pub(crate) fn push_with(&mut self, write: impl FnOnce(&mut Output)) {
         write(&mut self.elements);
         self.len += 1;
     }
 
     /// Sends the reply with the next cursor.
-    pub fn send(self, out: &mut Output, next: u64) {
+    pub(crate) fn send(self, out: &mut Output, next: u64) {
         self.send_with(out, itoa::Buffer::new().format(next).as_bytes());
     }
 
     /// Sends the reply with a cursor that is not a number.
-    pub fn send_with(mut self, out: &mut Output, next: &[u8]) {
+    pub(crate) fn send_with(mut self, out: &mut Output, next: &[u8]) {
         out.array(2);
         out.bulk(next);
         out.array(self.len);

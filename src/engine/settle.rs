@@ -22,21 +22,21 @@ use std::sync::Arc;
 
 /// What must hold before replies may be sent.
 #[derive(Default)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// What replicas must acknowledge.
-    pub waits: Waits,
+    pub(crate) waits: Waits,
     /// Changes that all nodes must have agreed on.
-    pub asked: Vec<Arc<SettingsProposal>>,
+    pub(crate) asked: Vec<Arc<SettingsProposal>>,
     /// What other nodes must have heard of subscriptions and messages. A proxy client has only queries.
     pub(crate) messages: Option<Box<messages::Messages>>,
     /// The lease under which data was read.
-    pub lease: LeaseCheck,
+    pub(crate) lease: LeaseCheck,
 }
 
 impl Conditions {
     /// Whether there are none.
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waits.is_empty() && self.asked.is_empty() && self.messages.is_none() && !self.lease.is_due
     }
 
@@ -55,7 +55,7 @@ impl Conditions {
     }
 
     /// Adds those of further replies.
-    pub fn append(&mut self, more: Conditions) {
+    pub(crate) fn append(&mut self, more: Conditions) {
         self.waits.append(more.waits);
         self.asked.extend(more.asked);
         self.lease.is_due |= more.lease.is_due;

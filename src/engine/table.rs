@@ -5,8 +5,8 @@ pub(crate) mod facts;
 pub(crate) mod first_db;
 pub(crate) mod footprint;
 pub(crate) mod inspect;
-pub mod needs;
-pub mod rename;
+pub(crate) mod needs;
+pub(crate) mod rename;
 pub(crate) mod shape;
 pub mod spec;
 pub(crate) mod uses;
@@ -23,11 +23,11 @@ pub struct Row {
     /// The command.
     pub command: &'static Command,
     /// The number of the command, used as an index for statistics.
-    pub id: usize,
+    pub(crate) id: usize,
     /// The index of the only key, if it is fixed; otherwise 0.
     pub only_key: usize,
     /// The subcommands of a container.
-    pub subcommands: Vec<Row>,
+    pub(crate) subcommands: Vec<Row>,
     /// The container of a subcommand.
     container: Option<&'static Command>,
 }
@@ -51,7 +51,7 @@ impl Row {
 
     /// The index of the first key of a request that [`find`] has accepted, if it has one.
     #[inline]
-    pub fn first_key(&self, args: Args) -> Option<usize> {
+    pub(crate) fn first_key(&self, args: Args) -> Option<usize> {
         if self.only_key > 0 {
             return (self.only_key < args.len()).then_some(self.only_key);
         }
@@ -114,7 +114,7 @@ pub(crate) static FOREIGN: LazyLock<Row> = LazyLock::new(|| {
 });
 
 /// Number of rows, including subcommands.
-pub fn len() -> usize {
+pub(crate) fn len() -> usize {
     TABLE.len
 }
 
@@ -129,14 +129,14 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
 }
 
 /// The row with this number.
-pub fn by_number(number: usize) -> &'static Row {
+pub(crate) fn by_number(number: usize) -> &'static Row {
     // Rows are numbered in order; subcommands follow their container.
     let row = &TABLE.rows[TABLE.rows.partition_point(|row| row.id <= number) - 1];
     if row.id == number { row } else { &row.subcommands[number - row.id - 1] }
 }
 
 /// The number of a command in this table.
-pub fn number_of(command: &Command) -> usize {
+pub(crate) fn number_of(command: &Command) -> usize {
     by_name(command.name.as_bytes()).expect("commands come from this table").id
 }
 
@@ -218,7 +218,7 @@ fn subcommand(container: &'static Row, name: &[u8]) -> Option<&'static Row> {
 
 /// Finds the row of a request and checks the number of arguments.
 #[inline(always)]
-pub fn find(args: Args<'_>) -> Result<&'static Row, CmdError> {
+pub(crate) fn find(args: Args<'_>) -> Result<&'static Row, CmdError> {
     let Some(name) = args.get(0) else { return Err(unknown(args)) };
     let Some(mut row) = top_level(name) else { return Err(unknown(args)) };
     if !row.subcommands.is_empty() && args.len() > 1 {
@@ -232,7 +232,7 @@ pub fn find(args: Args<'_>) -> Result<&'static Row, CmdError> {
 
 /// Finds the row of a request without checking the number of arguments; for a container without a subcommand,
 /// its own row.
-pub fn find_any_count(args: Args<'_>) -> Option<&'static Row> {
+pub(crate) fn find_any_count(args: Args<'_>) -> Option<&'static Row> {
     let row = top_level(args.get(0)?)?;
     match args.get(1) {
         Some(name) if !row.subcommands.is_empty() => subcommand(row, name),

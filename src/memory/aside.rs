@@ -60,12 +60,12 @@ pub(crate) struct Aside(Cell<usize>);
 
 impl Aside {
     /// How many bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.0.get()
     }
 
     /// Changes the number of bytes.
-    pub fn set(&self, bytes: usize) {
+    pub(crate) fn set(&self, bytes: usize) {
         let before = self.0.replace(bytes);
         if before != bytes {
             BYTES.fetch_add(bytes.wrapping_sub(before), AcqRel);

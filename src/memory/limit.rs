@@ -104,13 +104,13 @@ pub(crate) struct Growth {
 impl Growth {
     /// Begins to watch.
     #[inline]
-    pub fn from_now() -> Growth {
+    pub(crate) fn from_now() -> Growth {
         Growth { before: counted() }
     }
 
     /// The limit in bytes, if the data has grown by more.
     #[inline]
-    pub fn exceeded_limit(self) -> Option<usize> {
+    pub(crate) fn exceeded_limit(self) -> Option<usize> {
         let grown = counted().saturating_sub(self.before);
         (grown > ALWAYS_ALLOWED).then(|| limit(spare(grown), self.before)).filter(|limit| grown > *limit)
     }

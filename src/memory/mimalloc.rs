@@ -40,7 +40,6 @@ unsafe extern "C" {
 }
 
 /// mimalloc, but a huge block that grows is not resident twice, and a process with little memory keeps no large free blocks.
-#[doc(hidden)]
 pub struct Mimalloc;
 
 // SAFETY: a block's layout tells whether it is mimalloc's or mapped, and `realloc` keeps their contents.

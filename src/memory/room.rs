@@ -90,7 +90,7 @@ pub(crate) fn may_copy(bytes: usize) -> bool {
 /// Whether so many `bytes` can be allocated. A short request may ask for more than there is, and a failed
 /// allocation would end the process.
 #[inline]
-pub fn has_room(bytes: usize) -> bool {
+pub(crate) fn has_room(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || bytes <= room_for_estimate()
 }
 

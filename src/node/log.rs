@@ -81,7 +81,7 @@ pub(super) fn set_format(config: &Config) {
 }
 
 /// Applies a change of `loglevel`.
-pub fn set_level(config: &Config) {
+pub(crate) fn set_level(config: &Config) {
     if let Some(handle) = LEVEL.get() {
         let _ = handle.reload(level(config));
     }

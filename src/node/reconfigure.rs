@@ -154,7 +154,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
 }
 
 /// Logs that `maxmemory` is used up already, as when its unit was forgotten, or that the process may not have so much.
-pub fn warn_of_little_memory(state: &State) {
+pub(crate) fn warn_of_little_memory(state: &State) {
     if let Some(warning) = state.config.maxmemory_warning() {
         tracing::warn!("{warning}");
     }
@@ -204,14 +204,14 @@ fn warn_of_passwords(state: &State) {
 }
 
 /// Sets the process's OOM score as `config` says.
-pub fn apply_oom_score(config: &Config) -> io::Result<()> {
+pub(crate) fn apply_oom_score(config: &Config) -> io::Result<()> {
     let values = config.text(id::OOM_SCORE_ADJ_VALUES);
     let value = values.split(' ').next().and_then(|value| value.parse().ok()).unwrap_or(0);
     crate::process::adjust_oom_score(config.choice(id::OOM_SCORE_ADJ), value)
 }
 
 /// Reserves descriptors for `maxclients` connections; the error says for how many there are enough.
-pub fn reserve_descriptors(config: &Config) -> Result<(), u64> {
+pub(crate) fn reserve_descriptors(config: &Config) -> Result<(), u64> {
     let admin = if config.int(id::ADMIN_PORT) == 0 { 0 } else { crate::admin::MAX_CONNECTIONS as u64 };
     let own = OWN_DESCRIPTORS + WORKER_DESCRIPTORS * config.workers() as u64 + admin;
     let wanted = config.size(id::MAXCLIENTS) as u64 + own;

@@ -161,7 +161,7 @@ fn notify_socket(config: &Config) -> Option<OsString> {
 }
 
 /// Reports `news`, such as `READY=1`, to systemd, if systemd started this process and `config` says so.
-pub fn notify(config: &Config, news: &str) {
+pub(crate) fn notify(config: &Config, news: &str) {
     let Some(path) = notify_socket(config) else { return };
     if let Err(error) = os::notify_systemd(&path, news) {
         tracing::warn!("cannot tell the service manager {news}: {error}");

@@ -35,7 +35,7 @@ impl<K, V> VecMap<K, V> {
     }
 
     /// True if there are no entries.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
@@ -45,7 +45,7 @@ impl<K, V> VecMap<K, V> {
     }
 
     /// The entries in the order of their keys, with mutable values.
-    pub fn iter_mut(&mut self) -> Zip<slice::Iter<'_, K>, slice::IterMut<'_, V>> {
+    pub(crate) fn iter_mut(&mut self) -> Zip<slice::Iter<'_, K>, slice::IterMut<'_, V>> {
         self.keys.iter().zip(&mut self.values)
     }
 
@@ -60,22 +60,22 @@ impl<K, V> VecMap<K, V> {
     }
 
     /// The values in the order of their keys.
-    pub fn values(&self) -> slice::Iter<'_, V> {
+    pub(crate) fn values(&self) -> slice::Iter<'_, V> {
         self.values.iter()
     }
 
     /// The mutable values in the order of their keys.
-    pub fn values_mut(&mut self) -> slice::IterMut<'_, V> {
+    pub(crate) fn values_mut(&mut self) -> slice::IterMut<'_, V> {
         self.values.iter_mut()
     }
 
     /// Takes the values, in the order of their keys.
-    pub fn into_values(self) -> vec::IntoIter<V> {
+    pub(crate) fn into_values(self) -> vec::IntoIter<V> {
         self.values.into_iter()
     }
 
     /// Removes the entries for which `keep` returns false. It sees them in the order of their keys.
-    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         // Removing each entry at once keeps the map valid if `keep` panics.
         let mut at = 0;
         while at < self.len() {
@@ -88,7 +88,7 @@ impl<K, V> VecMap<K, V> {
     }
 
     /// Removes all entries.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.keys.clear();
         self.values.clear();
     }
@@ -135,12 +135,12 @@ impl<K: Ord, V> VecMap<K, V> {
     }
 
     /// The mutable value of `key`.
-    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.values.get_mut(self.keys.binary_search(key).ok()?)
     }
 
     /// Sets the value of `key`, and returns the previous one.
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.keys.binary_search(&key) {
             Ok(at) => Some(mem::replace(&mut self.values[at], value)),
             Err(at) => {
@@ -151,13 +151,13 @@ impl<K: Ord, V> VecMap<K, V> {
     }
 
     /// Removes `key`, and returns its value.
-    pub fn remove(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let at = self.keys.binary_search(key).ok()?;
         Some(self.remove_at(at))
     }
 
     /// The entry of `key`, which may have no value yet.
-    pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
+    pub(crate) fn entry(&mut self, key: K) -> Entry<'_, K, V> {
         Entry { map: self, key }
     }
 }
@@ -170,7 +170,7 @@ pub struct Entry<'a, K, V> {
 
 impl<'a, K: Ord, V> Entry<'a, K, V> {
     /// The value. If there is none, the result of `make` is inserted first.
-    pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
+    pub(crate) fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
         let Entry { map, key } = self;
         let at = map.keys.binary_search(&key).unwrap_or_else(|at| {
             map.insert_at(at, key, make());
@@ -180,12 +180,12 @@ impl<'a, K: Ord, V> Entry<'a, K, V> {
     }
 
     /// The value. If there is none, `value` is inserted first.
-    pub fn or_insert(self, value: V) -> &'a mut V {
+    pub(crate) fn or_insert(self, value: V) -> &'a mut V {
         self.or_insert_with(|| value)
     }
 
     /// The value. If there is none, the default is inserted first.
-    pub fn or_default(self) -> &'a mut V
+    pub(crate) fn or_default(self) -> &'a mut V
     where
         V: Default,
     {

@@ -35,22 +35,18 @@ impl<T> VecSet<T> {
     }
 
     /// The lowest item.
-    pub fn first(&self) -> Option<&T> {
+    #[cfg(test)]
+    pub(crate) fn first(&self) -> Option<&T> {
         self.items.first()
     }
 
-    /// The highest item.
-    pub fn last(&self) -> Option<&T> {
-        self.items.last()
-    }
-
     /// Removes the items for which `keep` returns false. It sees them in ascending order.
-    pub fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
         self.items.retain(keep);
     }
 
     /// Removes all items.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.items.clear();
     }
 }
@@ -75,7 +71,7 @@ impl<T: Ord> VecSet<T> {
     }
 
     /// Removes `item`. True if it was in the set.
-    pub fn remove(&mut self, item: &T) -> bool {
+    pub(crate) fn remove(&mut self, item: &T) -> bool {
         let Ok(at) = self.items.binary_search(item) else { return false };
         self.items.remove(at);
         true
@@ -89,16 +85,6 @@ impl<T: Ord> VecSet<T> {
     /// The items that `other` has too, in ascending order.
     pub fn intersection<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a T> + Clone {
         self.iter().filter(|item| other.contains(item))
-    }
-
-    /// True if `other` has all items of this set.
-    pub fn is_subset(&self, other: &Self) -> bool {
-        self.difference(other).next().is_none()
-    }
-
-    /// True if `other` has no item of this set.
-    pub fn is_disjoint(&self, other: &Self) -> bool {
-        self.intersection(other).next().is_none()
     }
 }
 

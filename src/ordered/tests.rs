@@ -126,8 +126,6 @@ fn a_set_behaves_as_a_tree_does() {
         let (other_set, other_tree) = (VecSet::from_iter(other.clone()), BTreeSet::from_iter(other));
         assert!(set.difference(&other_set).eq(tree.difference(&other_tree)), "seed {seed}");
         assert!(set.intersection(&other_set).eq(tree.intersection(&other_tree)), "seed {seed}");
-        assert_eq!(set.is_subset(&other_set), tree.is_subset(&other_tree), "seed {seed}");
-        assert_eq!(set.is_disjoint(&other_set), tree.is_disjoint(&other_tree), "seed {seed}");
         assert_eq!(set.cmp(&other_set), tree.cmp(&other_tree), "seed {seed}");
     }
 }

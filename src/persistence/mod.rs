@@ -24,7 +24,6 @@ mod own;
 mod reload;
 pub(crate) mod session;
 pub(crate) mod settings;
-#[doc(hidden)]
 pub mod simulated;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_lock;

@@ -6,7 +6,7 @@
 
 pub(crate) mod eviction;
 pub mod follower;
-pub mod read_leases;
+pub(crate) mod read_leases;
 pub(crate) mod receiver;
 pub mod reconciler;
 pub(crate) mod sender;

@@ -27,7 +27,7 @@ const LINGER_NS: u64 = 10_000_000_000;
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps leases while the node runs. The primaries are divided among the `workers`, and `index` is this worker's.
-pub async fn keep(net: Net, index: usize, workers: usize) {
+pub(crate) async fn keep(net: Net, index: usize, workers: usize) {
     let state = &*net.worker().state;
     // The primaries for which a task is renewing leases.
     let running = Rc::new(RefCell::new(VecSet::new()));

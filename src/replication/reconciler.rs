@@ -59,11 +59,11 @@ const SERVING_TIMEOUT_NS: u64 = 10_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// The partition.
-    pub partition: u8,
+    pub(crate) partition: u8,
     /// The epoch of the new primary.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The last entry of the new primary's copy.
-    pub last: EntryId,
+    pub(crate) last: EntryId,
 }
 
 /// What a replica or hint holder has of a partition.
@@ -211,7 +211,7 @@ pub struct Awaited(Vec<(Arc<ReplicationStream>, u64)>);
 
 impl Awaited {
     /// Ready once any of the parts has been acknowledged.
-    pub async fn any(&self) {
+    pub(crate) async fn any(&self) {
         let is_any_acked = |task: &mut Context<'_>| {
             self.0.iter().any(|(stream, end)| {
                 // This task polls for the same part many times, and its wakers would pile up.
@@ -268,7 +268,7 @@ impl Reconciler {
 
     /// The oldest unacknowledged part of a catch-up in each lane. When one is acknowledged, [`Reconciler::look`] may
     /// be able to send more.
-    pub fn awaited(&self) -> Awaited {
+    pub(crate) fn awaited(&self) -> Awaited {
         let lanes = self.streams.values().flat_map(|progress| progress.stream.lanes().zip(&progress.lanes));
         Awaited(
             lanes.filter_map(|(lane, progress)| Some((Arc::clone(lane), progress.pace.awaited()?))).collect(),

@@ -16,17 +16,17 @@ pub struct Again {
     /// The partition that may have run it.
     pub partition: u8,
     /// The time since it was first sent, in ms.
-    pub age_ms: u32,
+    pub(crate) age_ms: u32,
     /// The version of the map when it was first sent. `None` in the first attempt.
-    pub first_known: Option<u64>,
+    pub(crate) first_known: Option<u64>,
 }
 
 /// It is unknown whether a retried request has run.
-pub struct Forgotten;
+pub(crate) struct Forgotten;
 
 /// If `client`'s request is a retry and has already run, writes its recorded answer to `out`. Returns `None` if the request
 /// must run now, and a flow if it has been answered or refused, or has to wait.
-pub fn recall(
+pub(crate) fn recall(
     state: &State,
     client: &mut Client,
     out: &mut Output,

@@ -19,7 +19,7 @@ const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
 
 impl PendingRequest<'_> {
     /// Runs a distributed request and returns its reply.
-    pub async fn distribute(&mut self, mut distributed: Distributed) -> Vec<u8> {
+    pub(crate) async fn distribute(&mut self, mut distributed: Distributed) -> Vec<u8> {
         for (_, args) in &distributed.requests {
             self.learn_script(args.as_args()).await;
         }

@@ -54,9 +54,9 @@ pub struct RequestHeader<'h> {
     /// The version of the map that the request is sent under.
     pub known: u64,
     /// The version of the table of regions that it was placed by.
-    pub regions: u64,
+    pub(crate) regions: u64,
     /// The protocol version of the reply.
-    pub proto: Proto,
+    pub(crate) proto: Proto,
     /// The kind of request.
     pub kind: Kind,
     /// Flags of its connection: [`TRACKS`] and the following.
@@ -64,7 +64,7 @@ pub struct RequestHeader<'h> {
     /// Whether the messages that the request publishes are held back until the sender releases them.
     pub holds: bool,
     /// Whether a replica may answer the request. Only gateways ask for that.
-    pub reads_copy: bool,
+    pub(crate) reads_copy: bool,
     /// The id of its connection at the sending node.
     pub client: u64,
     /// Which request this is, if it is recorded.
@@ -75,7 +75,7 @@ pub struct RequestHeader<'h> {
     /// allowed.
     pub user: &'h [u8],
     /// The partitions to which the request is restricted, if any. Never set for a transaction.
-    pub cover: Option<PartitionSet>,
+    pub(crate) cover: Option<PartitionSet>,
 }
 
 /// The header of a bundle, up to the user's name.
@@ -96,9 +96,9 @@ impl std::ops::Deref for SharedPart {
 impl<'h> RequestHeader<'h> {
     /// Length of the fixed part. It is followed by [`Again::first_known`], `regions`, `user` and `cover`, as far as they are
     /// present.
-    pub const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
+    pub(crate) const LEN: usize = 4 + 8 + 1 + 1 + 1 + 8 + 8 + 1 + 1 + 4 + 2;
     /// Length of the part of the header that each request of a bundle has for itself.
-    pub const OWN_LEN: usize = 1 + 8 + 8;
+    pub(crate) const OWN_LEN: usize = 1 + 8 + 8;
     /// Offset of the client's id.
     const CLIENT_AT: usize = 4 + 8 + 1 + 1 + 1;
 
@@ -128,7 +128,7 @@ impl<'h> RequestHeader<'h> {
 
     /// Whether the request can be part of a bundle: it is sent for the first time, and is restricted to no partitions.
     #[inline]
-    pub fn fits_bundle(&self) -> bool {
+    pub(crate) fn fits_bundle(&self) -> bool {
         self.attempt.before == 0 && self.again == Again::default() && self.cover.is_none()
     }
 
@@ -246,13 +246,13 @@ impl<'h> RequestHeader<'h> {
     }
 
     /// Whether a forwarded request has the flag [`ALONE`], without reading the rest.
-    pub fn is_alone(bytes: &[u8]) -> bool {
+    pub(crate) fn is_alone(bytes: &[u8]) -> bool {
         bytes.get(Self::CLIENT_AT - 1).is_some_and(|flags| flags & ALONE != 0)
     }
 
     /// The id of the client that sent a forwarded request, without reading the rest; 0 if the request is too
     /// short.
-    pub fn client_of(bytes: &[u8]) -> u64 {
+    pub(crate) fn client_of(bytes: &[u8]) -> u64 {
         let client = bytes.get(Self::CLIENT_AT..).and_then(|bytes| bytes.first_chunk());
         client.map_or(0, |client| u64::from_le_bytes(*client))
     }

@@ -11,7 +11,7 @@ mod anew;
 mod batch;
 mod blocking;
 mod combined;
-pub mod dedup;
+pub(crate) mod dedup;
 pub(crate) mod distribute;
 pub(crate) mod flight;
 pub mod header;

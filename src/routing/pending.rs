@@ -36,17 +36,17 @@ const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 /// A forwarded request whose answer is awaited.
 pub(crate) struct PendingRequest<'a> {
     /// The worker of the client's connection.
-    pub worker: &'a Rc<Worker>,
+    pub(crate) worker: &'a Rc<Worker>,
     /// The client.
-    pub client: &'a mut Client,
+    pub(crate) client: &'a mut Client,
     /// The request.
-    pub request: &'a Forwarded,
+    pub(crate) request: &'a Forwarded,
     /// The requests of the same pipeline that were sent after it, before it was answered.
-    pub later: &'a [Forwarded],
+    pub(crate) later: &'a [Forwarded],
     /// The deadline for waiting while no node serves its keys.
-    pub until: Instant,
+    pub(crate) until: Instant,
     /// The partitions yet to be asked, grouped by primary, after a part for several partitions has been split.
-    pub shares: Vec<PartitionSet>,
+    pub(crate) shares: Vec<PartitionSet>,
     /// The partitions in which a request on all keys has not run because keys have moved. If there are any, it starts over.
     pub(super) given_up: PartitionSet,
     /// The first failure of any of its parts, whose error becomes the reply.
@@ -165,7 +165,7 @@ impl<'a> PendingRequest<'a> {
 
     /// Gets the answer to a part from whichever node serves it in the end. If that node does not know the
     /// part's script, the script is searched for and sent along.
-    pub async fn resolve(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
+    pub(crate) async fn resolve(&mut self, part: &Part, asked: Option<Asked>) -> Vec<u8> {
         let answer = self.resolve_unmodified(part, asked).await;
         if let Target::Partitions(partitions) = part.target {
             return Box::pin(self.resolve_shares(part, partitions, answer)).await;
@@ -184,7 +184,7 @@ impl<'a> PendingRequest<'a> {
     }
 
     /// The source of the script with `digest`, if any node knows it.
-    pub async fn find_script(&mut self, digest: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) async fn find_script(&mut self, digest: &[u8]) -> Option<Vec<u8>> {
         if let Some(source) = own_script(self.worker, digest).await {
             return Some(source);
         }

@@ -2,29 +2,30 @@
 //!
 //! Libraries are kept as source text, so that this node's snapshots and logs have those of its cluster and its earlier files.
 
-pub mod eval;
-pub mod host;
+pub(crate) mod eval;
+pub(crate) mod host;
 #[path = "absent/library.rs"]
-pub mod library;
-pub mod shebang;
+pub(crate) mod library;
+pub(crate) mod shebang;
 #[path = "absent/stateful.rs"]
 pub(crate) mod stateful;
 mod version;
 
 pub(crate) use host::Argument;
-pub use host::{Failure, Host, Style, Verdict};
-pub use version::{REDIS_VERSION, VALKEY_VERSION};
+pub(crate) use host::{Failure, Style};
+pub use host::{Host, Verdict};
+pub(crate) use version::{REDIS_VERSION, VALKEY_VERSION};
 
 use crate::config::optional::NO_LUA;
 use shoal_protocol::resp::{Args, Output};
 use std::convert::Infallible;
 
 /// A compiled function, of which there is none.
-pub struct Compiled(Infallible);
+pub(crate) struct Compiled(Infallible);
 
 /// Stands in for a virtual machine.
 #[derive(Default)]
-pub struct Vm(());
+pub(crate) struct Vm(());
 
 impl Vm {
     fn for_scripts() -> Vm {

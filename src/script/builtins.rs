@@ -11,7 +11,7 @@ use std::ffi::c_int;
 const MAX_QUICKLY_SORTED: usize = 1000;
 
 /// Replaces the functions in the `globals` and the libraries there.
-pub fn define(lua: &Lua, globals: &Table) -> Result<()> {
+pub(crate) fn define(lua: &Lua, globals: &Table) -> Result<()> {
     let (table, coroutine): (Table, Table) = (globals.raw_get("table")?, globals.raw_get("coroutine")?);
     define_raw(lua, globals, "unpack", unpack)?;
     define_raw(lua, &table, "insert", insert)?;
@@ -25,7 +25,7 @@ pub fn define(lua: &Lua, globals: &Table) -> Result<()> {
 }
 
 /// Adds a function that is written against Lua's C API to `table`.
-pub fn define_raw(lua: &Lua, table: &Table, name: &str, function: ffi::lua_CFunction) -> Result<()> {
+pub(crate) fn define_raw(lua: &Lua, table: &Table, name: &str, function: ffi::lua_CFunction) -> Result<()> {
     // SAFETY: the closure takes nothing, and is the one result.
     let function: Function = unsafe { lua.exec_raw((), |state| ffi::lua_pushcclosure(state, function, 0))? };
     table.raw_set(name, function)

@@ -8,36 +8,36 @@ const HEADER_BYTES: usize = 12;
 
 /// The operations of the virtual machine.
 pub(super) mod op {
-    pub const MOVE: u32 = 0;
-    pub const LOAD_CONSTANT: u32 = 1;
-    pub const LOAD_BOOLEAN: u32 = 2;
-    pub const LOAD_NIL: u32 = 3;
-    pub const GET_GLOBAL: u32 = 5;
-    pub const GET_TABLE: u32 = 6;
-    pub const SET_UPVALUE: u32 = 8;
-    pub const SET_TABLE: u32 = 9;
-    pub const NEW_TABLE: u32 = 10;
-    pub const METHOD: u32 = 11;
-    pub const ADD: u32 = 12;
-    pub const POWER: u32 = 17;
-    pub const NEGATE: u32 = 18;
-    pub const NOT: u32 = 19;
-    pub const LENGTH: u32 = 20;
-    pub const CONCAT: u32 = 21;
-    pub const JUMP: u32 = 22;
-    pub const EQUAL: u32 = 23;
-    pub const AT_MOST: u32 = 25;
-    pub const TEST: u32 = 26;
-    pub const TEST_SET: u32 = 27;
-    pub const CALL: u32 = 28;
-    pub const TAIL_CALL: u32 = 29;
-    pub const RETURN: u32 = 30;
-    pub const FOR_LOOP: u32 = 31;
-    pub const FOR_PREPARE: u32 = 32;
-    pub const ITERATE: u32 = 33;
-    pub const SET_LIST: u32 = 34;
-    pub const CLOSURE: u32 = 36;
-    pub const VARARG: u32 = 37;
+    pub(crate) const MOVE: u32 = 0;
+    pub(crate) const LOAD_CONSTANT: u32 = 1;
+    pub(crate) const LOAD_BOOLEAN: u32 = 2;
+    pub(crate) const LOAD_NIL: u32 = 3;
+    pub(crate) const GET_GLOBAL: u32 = 5;
+    pub(crate) const GET_TABLE: u32 = 6;
+    pub(crate) const SET_UPVALUE: u32 = 8;
+    pub(crate) const SET_TABLE: u32 = 9;
+    pub(crate) const NEW_TABLE: u32 = 10;
+    pub(crate) const METHOD: u32 = 11;
+    pub(crate) const ADD: u32 = 12;
+    pub(crate) const POWER: u32 = 17;
+    pub(crate) const NEGATE: u32 = 18;
+    pub(crate) const NOT: u32 = 19;
+    pub(crate) const LENGTH: u32 = 20;
+    pub(crate) const CONCAT: u32 = 21;
+    pub(crate) const JUMP: u32 = 22;
+    pub(crate) const EQUAL: u32 = 23;
+    pub(crate) const AT_MOST: u32 = 25;
+    pub(crate) const TEST: u32 = 26;
+    pub(crate) const TEST_SET: u32 = 27;
+    pub(crate) const CALL: u32 = 28;
+    pub(crate) const TAIL_CALL: u32 = 29;
+    pub(crate) const RETURN: u32 = 30;
+    pub(crate) const FOR_LOOP: u32 = 31;
+    pub(crate) const FOR_PREPARE: u32 = 32;
+    pub(crate) const ITERATE: u32 = 33;
+    pub(crate) const SET_LIST: u32 = 34;
+    pub(crate) const CLOSURE: u32 = 36;
+    pub(crate) const VARARG: u32 = 37;
 }
 
 /// An operation and its operands.

@@ -25,12 +25,12 @@ pub(super) struct Scratch {
     args: OwnedArgs,
     out: Output,
     /// Bytes that are about to become Lua values.
-    pub bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
 }
 
 impl Scratch {
     /// Frees the buffers that are large.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.out.clear();
         self.out.free_above(MAX_IDLE_BUFFER_BYTES);
         if self.args.memory() > MAX_IDLE_BUFFER_BYTES {
@@ -43,7 +43,7 @@ impl Scratch {
 }
 
 /// Adds `call` and `pcall` to the table of `redis.*`.
-pub fn define_calls(lua: &Lua, api: &Table) -> Result<()> {
+pub(crate) fn define_calls(lua: &Lua, api: &Table) -> Result<()> {
     for (name, raises) in [("call", 1), ("pcall", 0)] {
         // SAFETY: the closure takes the one value that was pushed for it, and is the one result.
         let function: Function = unsafe {

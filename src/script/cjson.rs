@@ -13,7 +13,7 @@ pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
 
 /// The settings that a script can change until it ends.
 #[derive(Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     sparse_convert: AtomicBool,
     sparse_ratio: AtomicI64,
     sparse_safe: AtomicI64,
@@ -30,7 +30,7 @@ pub struct Settings {
 
 impl Settings {
     /// Restores the defaults.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.sparse_convert.store(false, Relaxed);
         self.sparse_ratio.store(2, Relaxed);
         self.sparse_safe.store(10, Relaxed);

@@ -16,7 +16,7 @@ const MAX_DEPTH: usize = 1990;
 
 /// Creates an error in the form that scripts expect: a table whose field `err` is the text, beginning with
 /// the code.
-pub fn error_table(lua: &Lua, text: &[u8]) -> Result<Table> {
+pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> Result<Table> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
     let table = lua.create_table_with_capacity(0, 4)?;
     let text = if text.contains(&b' ') { text.to_vec() } else { [b"ERR ", text].concat() };
@@ -25,7 +25,7 @@ pub fn error_table(lua: &Lua, text: &[u8]) -> Result<Table> {
 }
 
 /// Converts a number to an integer reply by truncation.
-pub fn truncate(number: f64) -> i64 {
+pub(crate) fn truncate(number: f64) -> i64 {
     if (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&number) {
         number as i64
     } else {
@@ -38,7 +38,7 @@ pub fn truncate(number: f64) -> i64 {
 ///
 /// # Safety
 /// `state` must be valid and have a value on its stack.
-pub unsafe fn write_reply(state: *mut ffi::lua_State, proto: Proto, out: &mut Output, depth: usize) {
+pub(crate) unsafe fn write_reply(state: *mut ffi::lua_State, proto: Proto, out: &mut Output, depth: usize) {
     // SAFETY: guaranteed by the caller; tables are written only if there is stack space.
     unsafe {
         match ffi::lua_type(state, -1) {
@@ -156,7 +156,7 @@ unsafe fn write_special(state: *mut ffi::lua_State, proto: Proto, out: &mut Outp
 ///
 /// # Safety
 /// `state` must be valid, have a table on its stack and space for a value.
-pub unsafe fn push_field(state: *mut ffi::lua_State, name: &[u8]) -> c_int {
+pub(crate) unsafe fn push_field(state: *mut ffi::lua_State, name: &[u8]) -> c_int {
     // SAFETY: guaranteed by the caller.
     unsafe {
         push_string(state, name);
@@ -214,7 +214,7 @@ pub fn number(value: &Value) -> Option<f64> {
 }
 
 /// The value of a number or of a string that represents one, as in Lua functions.
-pub fn to_number(value: &Value) -> Option<f64> {
+pub(crate) fn to_number(value: &Value) -> Option<f64> {
     match value {
         Value::String(text) => {
             let text = text.as_bytes();
@@ -227,7 +227,7 @@ pub fn to_number(value: &Value) -> Option<f64> {
 }
 
 /// Lua's name for the type of `value`.
-pub fn type_name(value: &Value) -> &'static str {
+pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) | Value::Number(_) => "number",
         Value::LightUserData(_) | Value::UserData(_) | Value::Error(_) => "userdata",

@@ -15,12 +15,12 @@ use std::sync::{Arc, OnceLock};
 /// Maximum number of scripts kept that were loaded only by EVAL.
 const KEPT: usize = 500;
 /// A SHA1 digest in lower-case hexadecimal digits.
-pub type Digest = [u8; 40];
+pub(crate) type Digest = [u8; 40];
 
 /// A compiled script.
 pub struct Script {
     /// The flags declared by the script.
-    pub flags: ScriptFlags,
+    pub(crate) flags: ScriptFlags,
     function: Compiled,
     source: Arc<Source>,
     is_copy: bool,
@@ -62,14 +62,14 @@ impl Source {
 }
 
 /// Scripts and the virtual machine that runs them.
-pub struct Scripts {
+pub(crate) struct Scripts {
     vm: Vm,
     scripts: HashMap<Digest, Script>,
     uses: Arc<AtomicU64>,
     /// The number of copies at which those of dropped scripts are removed.
     sweep_at: usize,
     /// Number of scripts dropped to make room that the statistics do not include yet.
-    pub evicted: u64,
+    pub(crate) evicted: u64,
 }
 
 impl Default for Scripts {
@@ -82,7 +82,7 @@ impl Default for Scripts {
 impl Scripts {
     /// Compiles and stores `source` and returns its digest. With `load`, the script is kept for good. An
     /// error is a compilation error.
-    pub fn add(&mut self, source: &[u8], load: bool) -> Result<Digest, String> {
+    pub(crate) fn add(&mut self, source: &[u8], load: bool) -> Result<Digest, String> {
         let digest = digest(source);
         if let Some(script) = self.scripts.get(&digest) {
             script.source.is_loaded.fetch_or(load, Relaxed);
@@ -112,7 +112,7 @@ impl Scripts {
     }
 
     /// Finds a script by its digest, ignoring case, and notes that it is used.
-    pub fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
+    pub(crate) fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
         let key = parse_digest(digest)?;
         Some((key, self.scripts.get(&key).filter(|script| script.source.note_use())?))
     }
@@ -144,22 +144,17 @@ impl Scripts {
     }
 
     /// The virtual machine.
-    pub fn vm(&self) -> &Vm {
+    pub(crate) fn vm(&self) -> &Vm {
         &self.vm
     }
 
     /// Number of scripts.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.scripts.len()
     }
 
-    /// Whether there are no scripts.
-    pub fn is_empty(&self) -> bool {
-        self.scripts.is_empty()
-    }
-
     /// Total size of the sources in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.scripts.values().map(|script| script.source().len() + size_of::<Script>()).sum()
     }
 }
@@ -175,12 +170,12 @@ impl Script {
     }
 
     /// The compiled function.
-    pub fn function(&self) -> &Compiled {
+    pub(crate) fn function(&self) -> &Compiled {
         &self.function
     }
 
     /// The source code.
-    pub fn source(&self) -> &[u8] {
+    pub(crate) fn source(&self) -> &[u8] {
         &self.source.text
     }
 

@@ -11,7 +11,7 @@ use std::ptr::NonNull;
 
 /// What a script's bytecode shows of an argument of a command that it calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Argument<'a> {
+pub(crate) enum Argument<'a> {
     /// It is an element of `KEYS`.
     Key,
     /// It is this constant.
@@ -22,7 +22,7 @@ pub enum Argument<'a> {
 
 /// How a function receives its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
+pub(crate) enum Style {
     /// In the global variables KEYS and ARGV.
     Script,
     /// As function arguments.
@@ -31,11 +31,11 @@ pub enum Style {
 
 /// An error that ended a run.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The error message for the client.
-    pub text: Vec<u8>,
+    pub(crate) text: Vec<u8>,
     /// Whether the error has already been counted.
-    pub counted: bool,
+    pub(crate) counted: bool,
 }
 
 /// How to continue after a time check.
@@ -82,7 +82,7 @@ thread_local! {
 }
 
 /// Calls `work` with `host` in the slot.
-pub fn enter<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
+pub(crate) fn enter<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
     struct Leave(Option<NonNull<dyn Host>>);
     impl Drop for Leave {
         fn drop(&mut self) {
@@ -97,7 +97,7 @@ pub fn enter<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
 }
 
 /// Calls `work` with the host of the current run; returns `None` if there is none.
-pub fn with<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
+pub(crate) fn with<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
     struct PutBack(NonNull<dyn Host>);
     impl Drop for PutBack {
         fn drop(&mut self) {
@@ -111,6 +111,6 @@ pub fn with<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
 }
 
 /// Calls `work` with the host of the current script; returns `None` outside a script.
-pub fn with_script<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
+pub(crate) fn with_script<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
     with(|host| host.is_script().then(|| work(host))).flatten()
 }

@@ -15,29 +15,29 @@ use std::sync::Arc;
 const BAD_NAME: &str = "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
 /// A function of a library.
-pub struct Function {
+pub(crate) struct Function {
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// The description given by the library.
-    pub description: Option<Vec<u8>>,
+    pub(crate) description: Option<Vec<u8>>,
     /// The flags declared by the function.
-    pub flags: ScriptFlags,
+    pub(crate) flags: ScriptFlags,
     function: RegistryKey,
 }
 
 impl Function {
     /// The compiled function.
-    pub fn function(&self) -> &RegistryKey {
+    pub(crate) fn function(&self) -> &RegistryKey {
         &self.function
     }
 }
 
 /// A library.
-pub struct Library {
+pub(crate) struct Library {
     /// The source code.
-    pub code: Box<[u8]>,
+    pub(crate) code: Box<[u8]>,
     /// The functions by name in lower case, because calls ignore case.
-    pub functions: BTreeMap<String, Function>,
+    pub(crate) functions: BTreeMap<String, Function>,
     /// The copy that runs, if a call of its functions may leave something for later ones.
     pub(crate) stateful: Option<Arc<Stateful>>,
 }
@@ -47,7 +47,7 @@ pub struct Library {
 struct Loading(BTreeMap<String, Function>);
 
 /// All libraries and the virtual machine that runs them.
-pub struct Libraries {
+pub(crate) struct Libraries {
     vm: Vm,
     /// The libraries by name.
     all: BTreeMap<String, Library>,
@@ -68,7 +68,12 @@ impl Default for Libraries {
 impl Libraries {
     /// Loads a library and returns its name. An existing library with that name is replaced or causes an
     /// error. Error messages are those for the client.
-    pub fn load(&mut self, host: &mut dyn Host, source: &[u8], replace: bool) -> Result<String, String> {
+    pub(crate) fn load(
+        &mut self,
+        host: &mut dyn Host,
+        source: &[u8],
+        replace: bool,
+    ) -> Result<String, String> {
         let (name, start) = library_name(source)?;
         if !replace && self.all.contains_key(&name) {
             return Err(format!("ERR Library '{name}' already exists"));
@@ -102,19 +107,19 @@ impl Libraries {
     }
 
     /// Removes a library; returns whether it existed.
-    pub fn remove(&mut self, name: &str) -> bool {
+    pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.all.remove(name) else { return false };
         library.functions.keys().for_each(|function| _ = self.owners.remove(function));
         true
     }
 
     /// All libraries by name.
-    pub fn all(&self) -> &BTreeMap<String, Library> {
+    pub(crate) fn all(&self) -> &BTreeMap<String, Library> {
         &self.all
     }
 
     /// Finds a function by name in all libraries, ignoring case.
-    pub fn find(&self, name: &str) -> Option<&Function> {
+    pub(crate) fn find(&self, name: &str) -> Option<&Function> {
         let name = lower_case(name);
         self.all.get(self.owners.get(&*name)?)?.functions.get(&*name)
     }
@@ -144,17 +149,17 @@ impl Libraries {
     }
 
     /// The virtual machine.
-    pub fn vm(&self) -> &Vm {
+    pub(crate) fn vm(&self) -> &Vm {
         &self.vm
     }
 
     /// Number of functions.
-    pub fn functions(&self) -> usize {
+    pub(crate) fn functions(&self) -> usize {
         self.owners.len()
     }
 
     /// Total size of sources and descriptions in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.all.values().map(|library| library.code.len() + size_of::<Library>()).sum()
     }
 }

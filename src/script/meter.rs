@@ -40,13 +40,13 @@ const COLLECTOR_PACE: c_int = 200;
 /// Why a run was stopped.
 pub struct Stop {
     /// The error, beginning with its code.
-    pub text: String,
+    pub(crate) text: String,
     /// The source and the line that ran, if known.
-    pub place: Option<(String, c_int)>,
+    pub(crate) place: Option<(String, c_int)>,
 }
 
 /// The state of a machine that is kept outside Lua.
-pub struct Meter {
+pub(crate) struct Meter {
     main: *mut ffi::lua_State,
     /// The machine's memory, in bytes.
     used: Cell<usize>,
@@ -70,15 +70,15 @@ pub struct Meter {
     is_stopped: Cell<bool>,
     stop: Cell<Option<Stop>>,
     /// Whether the run may have changed the settings of the collector.
-    pub has_steered_collector: Cell<bool>,
+    pub(crate) has_steered_collector: Cell<bool>,
     /// The panic of a function that Lua has called, to be resumed outside Lua.
-    pub panic: Cell<Option<Box<dyn Any + Send>>>,
+    pub(crate) panic: Cell<Option<Box<dyn Any + Send>>>,
     /// Buffers of functions that may be left by an error. They call no other function meanwhile.
-    pub scratch: UnsafeCell<Scratch>,
+    pub(crate) scratch: UnsafeCell<Scratch>,
 }
 
 /// Owns the meter of a machine.
-pub struct Installed {
+pub(crate) struct Installed {
     lua: Lua,
     meter: NonNull<Meter>,
     /// The allocator that the machine was created with, and its data.
@@ -156,7 +156,7 @@ impl Meter {
     /// # Safety
     /// `state` must be valid and its meter [installed](install), as long as the result is used.
     #[inline]
-    pub unsafe fn of<'a>(state: *mut ffi::lua_State) -> &'a Meter {
+    pub(crate) unsafe fn of<'a>(state: *mut ffi::lua_State) -> &'a Meter {
         let mut data = null_mut();
         // SAFETY: guaranteed by the caller.
         unsafe {
@@ -166,7 +166,7 @@ impl Meter {
     }
 
     /// Begins a run, and calls `work` under the limit of memory. `work` must catch all errors.
-    pub fn begin<R>(&self, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn begin<R>(&self, work: impl FnOnce() -> R) -> R {
         self.used_before.set(self.used.get());
         self.growth.set(Growth::from_now());
         self.looks.set((0, 0));
@@ -182,7 +182,7 @@ impl Meter {
     ///
     /// # Safety
     /// `state` must be the machine's main thread, and no function may be running in it.
-    pub unsafe fn end(&self, state: *mut ffi::lua_State) -> Option<Stop> {
+    pub(crate) unsafe fn end(&self, state: *mut ffi::lua_State) -> Option<Stop> {
         let was_stopped = self.is_stopped.replace(false);
         // SAFETY: guaranteed by the caller.
         unsafe {
@@ -211,7 +211,7 @@ impl Meter {
 
     /// Calls `work`, during which no allocation fails for the limit. `work` must not run a script's code.
     #[inline]
-    pub fn leniently<R>(&self, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn leniently<R>(&self, work: impl FnOnce() -> R) -> R {
         let before = self.is_lenient.replace(true);
         let result = work();
         self.is_lenient.set(before);
@@ -219,13 +219,13 @@ impl Meter {
     }
 
     /// Runs what Lua has called; `None` if it panics. The panic must not unwind through Lua, and waits in the meter.
-    pub fn contain<R>(&self, run: impl FnOnce() -> R) -> Option<R> {
+    pub(crate) fn contain<R>(&self, run: impl FnOnce() -> R) -> Option<R> {
         catch_unwind(AssertUnwindSafe(run)).map_err(|panic| self.panic.set(Some(panic))).ok()
     }
 
     /// Whether the run may take `bytes` more. If not, it is stopped.
     #[inline]
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let fits = self.used.get().saturating_add(bytes) <= self.limit.get();
         if !fits {
             self.stop_for_memory("the script needs", self.limit.get());
@@ -236,7 +236,7 @@ impl Meter {
     /// Stops the run if its commands have taken too much memory. `maxmemory` does not limit those of a script
     /// that has written.
     #[inline]
-    pub fn check_growth(&self) {
+    pub(crate) fn check_growth(&self) {
         if let Some(limit) = self.growth.get().exceeded_limit() {
             self.stop_for_memory("the commands of the script have taken", limit);
         }
@@ -264,7 +264,7 @@ impl Meter {
     /// # Safety
     /// `state` must be the running thread of this machine.
     #[inline]
-    pub unsafe fn spend(&self, state: *mut ffi::lua_State, steps: usize) -> bool {
+    pub(crate) unsafe fn spend(&self, state: *mut ffi::lua_State, steps: usize) -> bool {
         self.steps.set(self.steps.get() + steps);
         if self.steps.get() >= LOOK_STEPS {
             // SAFETY: guaranteed by the caller.
@@ -296,7 +296,7 @@ impl Meter {
     ///
     /// # Safety
     /// As for [`Meter::spend`].
-    pub unsafe fn ask(&self, state: *mut ffi::lua_State) {
+    pub(crate) unsafe fn ask(&self, state: *mut ffi::lua_State) {
         let text = match self.contain(|| host::with(|host| host.interrupt())) {
             Some(None | Some(Verdict::Continue)) => return self.looks.set((1, uptime_ns())),
             Some(Some(Verdict::Kill(text))) => text,
@@ -325,7 +325,7 @@ pub unsafe fn step(state: *mut ffi::lua_State, steps: usize) {
 ///
 /// # Safety
 /// As for [`step`].
-pub unsafe fn look(state: *mut ffi::lua_State) {
+pub(crate) unsafe fn look(state: *mut ffi::lua_State) {
     // SAFETY: guaranteed by the caller.
     unsafe { step(state, LOOK_STEPS) }
 }
@@ -335,7 +335,7 @@ pub unsafe fn look(state: *mut ffi::lua_State) {
 /// # Safety
 /// As for [`step`].
 #[cold]
-pub unsafe fn raise_stop(state: *mut ffi::lua_State) -> ! {
+pub(crate) unsafe fn raise_stop(state: *mut ffi::lua_State) -> ! {
     // SAFETY: guaranteed by the caller.
     unsafe {
         hook_after(state, 1);

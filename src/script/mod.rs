@@ -15,17 +15,17 @@ mod calls;
 mod cjson;
 mod cmsgpack;
 mod convert;
-pub mod eval;
+pub(crate) mod eval;
 mod frame;
 mod host;
 mod intern;
-pub mod library;
+pub(crate) mod library;
 mod meter;
 mod number;
 mod pattern;
 mod recycled;
 mod run;
-pub mod shebang;
+pub(crate) mod shebang;
 mod shim;
 mod stack;
 pub(crate) mod stateful;
@@ -35,8 +35,9 @@ mod structs;
 mod version;
 
 pub(crate) use host::Argument;
-pub use host::{Failure, Host, Style, Verdict};
-pub use version::{REDIS_VERSION, VALKEY_VERSION};
+pub(crate) use host::{Failure, Style};
+pub use host::{Host, Verdict};
+pub(crate) use version::{REDIS_VERSION, VALKEY_VERSION};
 
 use meter::Stop;
 use mlua::{Function, Lua, LuaOptions, MultiValue, RegistryKey, Result, StdLib, Table, Value};
@@ -52,7 +53,7 @@ const PRELUDE: &str = "=prelude";
 pub(crate) type Compiled = RegistryKey;
 
 /// A virtual machine.
-pub struct Vm {
+pub(crate) struct Vm {
     lua: Lua,
     runner: Runner,
     /// Restricts the visible functions to those that a library may use while it is loaded, or removes the
@@ -66,7 +67,7 @@ pub struct Vm {
 
 impl Vm {
     /// Creates a virtual machine with all libraries; `extend` may add functions to `redis.*`.
-    pub fn new(extend: impl FnOnce(&Lua, &Table) -> Result<()>) -> Vm {
+    pub(crate) fn new(extend: impl FnOnce(&Lua, &Table) -> Result<()>) -> Vm {
         Self::set_up(extend).expect("the prelude is part of the program, and memory for it is there")
     }
 
@@ -101,7 +102,7 @@ impl Vm {
     }
 
     /// Compiles `source`; an error is the compiler's message.
-    pub fn compile(&self, source: &[u8], name: &str) -> std::result::Result<Function, String> {
+    pub(crate) fn compile(&self, source: &[u8], name: &str) -> std::result::Result<Function, String> {
         if source.first() == Some(&0x1b) {
             return Err(format!("{}:1: unexpected symbol near 'char(27)'", name.trim_start_matches('@')));
         }
@@ -111,7 +112,7 @@ impl Vm {
 
     /// Stores a function in the virtual machine for later use. A [`Function`] would occupy one of only 8,000
     /// stack slots.
-    pub fn keep(&self, function: Function) -> std::result::Result<RegistryKey, String> {
+    pub(crate) fn keep(&self, function: Function) -> std::result::Result<RegistryKey, String> {
         keep(&self.lua, &function)
     }
 
@@ -126,7 +127,7 @@ impl Vm {
     ///
     /// A script finds its `keys` and `args` in global variables; a library function receives them as
     /// arguments.
-    pub fn call(
+    pub(crate) fn call(
         &self,
         host: &mut dyn Host,
         function: &RegistryKey,
@@ -171,7 +172,7 @@ impl Vm {
     }
 
     /// Memory used by the virtual machine in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.lua.used_memory()
     }
 }

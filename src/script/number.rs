@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The 48-bit generator of POSIX (`lrand48`). As with Redis, a script that seeds it gets the same numbers on
 /// every machine.
-pub struct Rand48 {
+pub(crate) struct Rand48 {
     state: AtomicU64,
     is_seeded: AtomicBool,
 }
@@ -20,7 +20,7 @@ impl Rand48 {
     }
 
     /// Forgets the seed of a script, whose author would know the numbers of the next.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         if self.is_seeded.load(Relaxed) {
             self.state.store(fastrand::u64(..), Relaxed);
             self.is_seeded.store(false, Relaxed);
@@ -38,7 +38,7 @@ impl Rand48 {
 
 /// Replaces the random functions of `math`: those of the C library are of poor quality and share one state
 /// between all threads.
-pub fn define_random(lua: &Lua, math: &Table) -> Result<Arc<Rand48>> {
+pub(crate) fn define_random(lua: &Lua, math: &Table) -> Result<Arc<Rand48>> {
     let generator = Arc::new(Rand48 { state: AtomicU64::new(fastrand::u64(..)), is_seeded: false.into() });
     let (random, seeded) = (Arc::clone(&generator), Arc::clone(&generator));
     define(lua, math, "randomseed", move |_, args| {
@@ -79,7 +79,7 @@ pub fn define_random(lua: &Lua, math: &Table) -> Result<Arc<Rand48>> {
 }
 
 /// The number at the start of `text` and its length in bytes, which is 0 if there is none.
-pub fn parse_prefix(text: &[u8]) -> (f64, usize) {
+pub(crate) fn parse_prefix(text: &[u8]) -> (f64, usize) {
     let sign = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let negative = text.first() == Some(&b'-');
     let body = &text[sign..];

@@ -23,7 +23,7 @@ pub enum Fault {
 
 /// What a pair of parentheses has captured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capture<'a> {
+pub(crate) enum Capture<'a> {
     /// A part of the text.
     Text(&'a [u8]),
     /// An offset in the text, for `()`.
@@ -57,7 +57,7 @@ enum Repeat {
 }
 
 /// A pattern and a text to search.
-pub struct Matcher<'a, S> {
+pub(crate) struct Matcher<'a, S> {
     text: &'a [u8],
     pattern: &'a [u8],
     /// Is told of steps of work, and returns whether to go on.
@@ -70,12 +70,12 @@ pub struct Matcher<'a, S> {
 
 impl<'a, S: Fn(usize) -> bool> Matcher<'a, S> {
     /// `pattern` has neither an anchor at its start nor a zero byte.
-    pub fn new(text: &'a [u8], pattern: &'a [u8], spend: S) -> Self {
+    pub(crate) fn new(text: &'a [u8], pattern: &'a [u8], spend: S) -> Self {
         Matcher { text, pattern, spend, spans: [(0, None); MAX_CAPTURES], last: Progress::default() }
     }
 
     /// The start and the end of the first match that begins at `from`, or later unless it `is_anchored`.
-    pub fn find(&mut self, from: usize, is_anchored: bool) -> Result<Option<(usize, usize)>, Fault> {
+    pub(crate) fn find(&mut self, from: usize, is_anchored: bool) -> Result<Option<(usize, usize)>, Fault> {
         let mut choices = SmallVec::new();
         let last = if is_anchored { from.min(self.text.len()) } else { self.text.len() };
         for start in from..last + 1 {
@@ -93,12 +93,12 @@ impl<'a, S: Fn(usize) -> bool> Matcher<'a, S> {
     }
 
     /// The number of captures of the last match.
-    pub fn captures(&self) -> usize {
+    pub(crate) fn captures(&self) -> usize {
         self.last.captures
     }
 
     /// A capture of the last match.
-    pub fn capture(&self, index: usize) -> Result<Capture<'a>, Fault> {
+    pub(crate) fn capture(&self, index: usize) -> Result<Capture<'a>, Fault> {
         if index >= self.last.captures {
             return Err(Fault::Pattern(c"invalid capture index"));
         }

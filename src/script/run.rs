@@ -20,7 +20,7 @@ const KEYS: c_int = ffi::lua_upvalueindex(3);
 const ARGV: c_int = ffi::lua_upvalueindex(4);
 
 /// The result of a call.
-pub enum Ended {
+pub(crate) enum Ended {
     /// The returned value has been written as a reply.
     Written,
     /// The function returned this table, which represents an error.
@@ -32,7 +32,7 @@ pub enum Ended {
 }
 
 /// The function of a machine in which all its runs take place.
-pub struct Runner(RegistryKey);
+pub(crate) struct Runner(RegistryKey);
 
 /// What a [`Runner`] is given. It leaves its result on top of the stack.
 type Work<'w> = &'w mut dyn FnMut(*mut ffi::lua_State);
@@ -45,7 +45,7 @@ unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
 
 impl Runner {
     /// The runner of `lua`. Its `handler` converts errors to tables; `globals` gets KEYS and ARGV.
-    pub fn new(lua: &Lua, handler: &Function, globals: &Table) -> Result<Runner> {
+    pub(crate) fn new(lua: &Lua, handler: &Function, globals: &Table) -> Result<Runner> {
         // SAFETY: the closure takes the four values that were pushed for it, and is the one result.
         let function: Function = unsafe {
             lua.exec_raw((handler, globals, "KEYS", "ARGV"), |state| {
@@ -57,7 +57,7 @@ impl Runner {
 
     /// Calls a function and writes its result to `out` unless it is an error.
     #[inline]
-    pub fn call(
+    pub(crate) fn call(
         &self,
         lua: &Lua,
         function: &RegistryKey,
@@ -93,7 +93,7 @@ impl Runner {
     }
 
     /// Calls the body of a library, and ignores its result.
-    pub fn load(&self, lua: &Lua, body: &Function) -> Result<Ended> {
+    pub(crate) fn load(&self, lua: &Lua, body: &Function) -> Result<Ended> {
         let key = lua.create_registry_value(body)?;
         // SAFETY: the closures own nothing.
         let ended = unsafe { self.run(lua, &key, |_| 0, |_| true) };
@@ -152,7 +152,11 @@ impl Runner {
 }
 
 /// Compiles `source` under the limit of memory; an error is the compiler's message.
-pub fn compile(lua: &Lua, source: &[u8], name: &CStr) -> Result<std::result::Result<Function, String>> {
+pub(crate) fn compile(
+    lua: &Lua,
+    source: &[u8],
+    name: &CStr,
+) -> Result<std::result::Result<Function, String>> {
     let mut stop = None;
     // SAFETY: the compiler catches its errors, and pushes the one result. The closure owns nothing.
     let compiled: Value = unsafe {

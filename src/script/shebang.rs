@@ -4,24 +4,24 @@ use crate::text;
 
 /// The flags declared by a script or function.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ScriptFlags {
+pub(crate) struct ScriptFlags {
     /// There is no shebang line, so the rules from before the introduction of flags apply.
-    pub compatible: bool,
+    pub(crate) compatible: bool,
     /// The script does not write.
-    pub no_writes: bool,
+    pub(crate) no_writes: bool,
     /// The script may run when the memory limit is reached.
-    pub allow_oom: bool,
+    pub(crate) allow_oom: bool,
     /// The script may run on a node with outdated data.
-    pub allow_stale: bool,
+    pub(crate) allow_stale: bool,
     /// The script must not run in a cluster.
-    pub no_cluster: bool,
+    pub(crate) no_cluster: bool,
     /// The script may use keys of several slots.
-    pub allow_cross_slot: bool,
+    pub(crate) allow_cross_slot: bool,
 }
 
 impl ScriptFlags {
     /// The names of the flags, as in FUNCTION LIST.
-    pub fn names(self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names(self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.no_writes, "no-writes"),
             (self.allow_oom, "allow-oom"),
@@ -33,7 +33,7 @@ impl ScriptFlags {
     }
 
     /// Sets the flag `name`; returns false if it does not exist.
-    pub fn set(&mut self, name: &str) -> bool {
+    pub(crate) fn set(&mut self, name: &str) -> bool {
         let flag = match name {
             "no-writes" => &mut self.no_writes,
             "allow-oom" => &mut self.allow_oom,
@@ -48,7 +48,7 @@ impl ScriptFlags {
 }
 
 /// The flags of a script and the offset of its code, which is the end of the first line if that is a shebang.
-pub fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String> {
+pub(crate) fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String> {
     if !source.starts_with(b"#!") {
         return Ok((ScriptFlags { compatible: true, ..ScriptFlags::default() }, 0));
     }
@@ -80,7 +80,7 @@ pub fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String> {
 }
 
 /// The name of a library and the offset of its code.
-pub fn library_name(source: &[u8]) -> Result<(String, usize), String> {
+pub(crate) fn library_name(source: &[u8]) -> Result<(String, usize), String> {
     if !source.starts_with(b"#!") {
         return Err("ERR Missing library metadata".to_string());
     }
@@ -124,6 +124,6 @@ fn words(line: &[u8]) -> Option<Vec<String>> {
 }
 
 /// Whether `name` is a valid name for a library or function.
-pub fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }

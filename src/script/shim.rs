@@ -11,7 +11,7 @@ use mlua::{Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Result, Table, Valu
 use std::ffi::c_int;
 
 /// An error to raise.
-pub enum Raise {
+pub(crate) enum Raise {
     /// A message, to which the position of the caller is prepended.
     Message(String),
     /// Any value, unchanged.
@@ -45,7 +45,7 @@ impl From<&str> for Raise {
 }
 
 /// Adds a function to `table`.
-pub fn define<R: IntoLuaMulti>(
+pub(crate) fn define<R: IntoLuaMulti>(
     lua: &Lua,
     table: &Table,
     name: &str,
@@ -55,7 +55,7 @@ pub fn define<R: IntoLuaMulti>(
 }
 
 /// Creates a function.
-pub fn create<R: IntoLuaMulti>(
+pub(crate) fn create<R: IntoLuaMulti>(
     lua: &Lua,
     function: impl Fn(&Lua, MultiValue) -> std::result::Result<R, Raise> + Send + Sync + 'static,
 ) -> Result<Function> {

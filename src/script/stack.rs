@@ -19,7 +19,7 @@ type Handler = Box<dyn Fn(&mut Stack) -> Outcome<c_int> + Send + Sync>;
 
 /// A value on the stack.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Plain<'a> {
+pub(crate) enum Plain<'a> {
     /// `nil`.
     Nil,
     /// `cjson.null`.
@@ -38,7 +38,7 @@ pub enum Plain<'a> {
 
 impl Plain<'_> {
     /// Lua's name for the type.
-    pub fn type_name(self) -> &'static str {
+    pub(crate) fn type_name(self) -> &'static str {
         match self {
             Plain::Nil => "nil",
             Plain::Null => "userdata",
@@ -52,22 +52,22 @@ impl Plain<'_> {
 }
 
 /// Lua's message for a wrong argument.
-pub fn bad_argument(at: impl Display, function: &str, problem: &str) -> String {
+pub(crate) fn bad_argument(at: impl Display, function: &str, problem: &str) -> String {
     format!("bad argument #{at} to '{function}' ({problem})")
 }
 
 /// The stack of a call: first the arguments, at indexes from 1, then what the function pushes.
-pub struct Stack(*mut ffi::lua_State);
+pub(crate) struct Stack(*mut ffi::lua_State);
 
 impl Stack {
     /// Number of values.
-    pub fn len(&self) -> c_int {
+    pub(crate) fn len(&self) -> c_int {
         // SAFETY: the state is valid during the call.
         unsafe { ffi::lua_gettop(self.0) }
     }
 
     /// The value at an index; negative indexes count from the top.
-    pub fn get(&self, at: c_int) -> Plain<'_> {
+    pub(crate) fn get(&self, at: c_int) -> Plain<'_> {
         // SAFETY: the state is valid, and a text stays where it is while `self` is borrowed.
         unsafe {
             match ffi::lua_type(self.0, at) {
@@ -85,7 +85,7 @@ impl Stack {
     }
 
     /// The argument at an index as a number, if it is one or a string that represents one.
-    pub fn number(&self, at: c_int, function: &str) -> Outcome<f64> {
+    pub(crate) fn number(&self, at: c_int, function: &str) -> Outcome<f64> {
         // SAFETY: the state is valid.
         let number = unsafe { ffi::lua_tonumber(self.0, at) };
         // SAFETY: as above.
@@ -96,7 +96,7 @@ impl Stack {
     }
 
     /// The argument at an index as a string, if it is one or a number.
-    pub fn text(&self, at: c_int, function: &str) -> Outcome<&[u8]> {
+    pub(crate) fn text(&self, at: c_int, function: &str) -> Outcome<&[u8]> {
         match self.get(at) {
             // SAFETY: the state is valid; a number becomes a string in its place, which is not a table's key.
             Plain::Text(_) | Plain::Number(_) => Ok(unsafe { string_at(self.0, at) }),
@@ -105,7 +105,7 @@ impl Stack {
     }
 
     /// A copy of [`Stack::text`], to read while values are pushed.
-    pub fn copy_text(&self, at: c_int, function: &str) -> Outcome<Vec<u8>> {
+    pub(crate) fn copy_text(&self, at: c_int, function: &str) -> Outcome<Vec<u8>> {
         let text = self.text(at, function)?;
         Ok(crate::memory::aside(|| text.to_vec()))
     }
@@ -138,7 +138,7 @@ impl Stack {
 
     /// Makes room for `more` bytes in a buffer that is to become a string; fails if the run may not take that much.
     #[inline]
-    pub fn grow(&self, buffer: &mut Vec<u8>, more: usize) -> Outcome<()> {
+    pub(crate) fn grow(&self, buffer: &mut Vec<u8>, more: usize) -> Outcome<()> {
         // Enough for a number, or for what encloses a string.
         const SPARE: usize = 64;
         if buffer.capacity() - buffer.len() < more + SPARE {
@@ -150,7 +150,7 @@ impl Stack {
     }
 
     /// Pushes a value.
-    pub fn push(&mut self, value: Plain<'_>) -> Outcome<()> {
+    pub(crate) fn push(&mut self, value: Plain<'_>) -> Outcome<()> {
         self.step(if let Plain::Text(text) = value { text.len() } else { 0 })?;
         self.reserve(1)?;
         // SAFETY: the state is valid, and there is space for the value.
@@ -168,14 +168,14 @@ impl Stack {
     }
 
     /// Removes values from the top.
-    pub fn pop(&mut self, count: c_int) {
+    pub(crate) fn pop(&mut self, count: c_int) {
         assert!(count <= self.len());
         // SAFETY: the state is valid and has as many values.
         unsafe { ffi::lua_pop(self.0, count) }
     }
 
     /// Pushes a copy of the value at `at`.
-    pub fn copy(&mut self, at: c_int) -> Outcome<()> {
+    pub(crate) fn copy(&mut self, at: c_int) -> Outcome<()> {
         self.reserve(1)?;
         // SAFETY: the state is valid, and there is space for the value.
         unsafe { ffi::lua_pushvalue(self.0, at) };
@@ -183,14 +183,14 @@ impl Stack {
     }
 
     /// Moves the value on top to the index `at` and drops the value that was there.
-    pub fn replace(&mut self, at: c_int) {
+    pub(crate) fn replace(&mut self, at: c_int) {
         assert!((1..=self.len()).contains(&at));
         // SAFETY: the state is valid, and there is a value at the index.
         unsafe { ffi::lua_replace(self.0, at) }
     }
 
     /// Pushes element `index` of the table on top.
-    pub fn push_element(&mut self, index: usize) -> Outcome<()> {
+    pub(crate) fn push_element(&mut self, index: usize) -> Outcome<()> {
         assert_eq!(self.get(-1), Plain::Table);
         self.push(Plain::Number(index as f64))?;
         // SAFETY: the key is on top of the table and is replaced by the element.
@@ -199,13 +199,13 @@ impl Stack {
     }
 
     /// The length of the table on top, as `#` gives it.
-    pub fn table_len(&self) -> usize {
+    pub(crate) fn table_len(&self) -> usize {
         // SAFETY: the state is valid, and no metamethod is called.
         unsafe { ffi::lua_objlen(self.0, -1) }
     }
 
     /// Gives the table on top the metatable that the registry has under this `name`.
-    pub fn mark(&mut self, name: &str) -> Outcome<()> {
+    pub(crate) fn mark(&mut self, name: &str) -> Outcome<()> {
         assert_eq!(self.get(-1), Plain::Table);
         self.push(Plain::Text(name.as_bytes()))?;
         // SAFETY: the name is replaced by a table or nil, which is then taken off as the metatable of the table below.
@@ -217,7 +217,7 @@ impl Stack {
     }
 
     /// Whether the table on top is [marked](Stack::mark), or has a metatable of the script's own whose field of this `name` is true.
-    pub fn has_mark(&mut self, name: &str) -> Outcome<bool> {
+    pub(crate) fn has_mark(&mut self, name: &str) -> Outcome<bool> {
         self.reserve(1)?;
         // SAFETY: the state is valid, and there is space for the metatable.
         if unsafe { ffi::lua_getmetatable(self.0, -1) } == 0 {
@@ -238,7 +238,7 @@ impl Stack {
 
     /// Visits the fields of the table on top: `visit` finds the key at -2 and the value at -1, and leaves them
     /// there.
-    pub fn each_field(&mut self, mut visit: impl FnMut(&mut Stack) -> Outcome<()>) -> Outcome<()> {
+    pub(crate) fn each_field(&mut self, mut visit: impl FnMut(&mut Stack) -> Outcome<()>) -> Outcome<()> {
         assert_eq!(self.get(-1), Plain::Table);
         let table = self.len();
         self.reserve(2)?;
@@ -254,7 +254,7 @@ impl Stack {
     }
 
     /// Removes a key and its value from the top and stores them in the table below; fails for nil and NaN.
-    pub fn set_field(&mut self) -> Outcome<()> {
+    pub(crate) fn set_field(&mut self) -> Outcome<()> {
         assert_eq!(self.get(-3), Plain::Table);
         match self.get(-2) {
             Plain::Nil => return Err("table index is nil".to_string()),
@@ -268,7 +268,7 @@ impl Stack {
 }
 
 /// Adds a function to `table`.
-pub fn define_plain(
+pub(crate) fn define_plain(
     lua: &Lua,
     table: &Table,
     name: &str,

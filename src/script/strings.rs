@@ -14,7 +14,7 @@ use std::mem::MaybeUninit;
 type State = *mut ffi::lua_State;
 
 /// Replaces the functions in the table `string`.
-pub fn define(lua: &Lua, string: &Table) -> Result<()> {
+pub(crate) fn define(lua: &Lua, string: &Table) -> Result<()> {
     define_raw(lua, string, "find", find)?;
     define_raw(lua, string, "match", match_)?;
     define_raw(lua, string, "gmatch", gmatch)?;

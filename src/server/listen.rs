@@ -64,7 +64,7 @@ const USERS_INTERVAL: Duration = Duration::from_millis(100);
 /// What a TCP port offers.
 #[derive(Clone, Copy)]
 pub(crate) struct Service {
-    pub protocol: Protocol,
+    pub(crate) protocol: Protocol,
     is_encrypted: bool,
     role: Role,
     /// The database in which its connections begin.
@@ -82,21 +82,21 @@ enum Role {
 }
 
 impl Service {
-    pub const SENTINEL: Service = Service { role: Role::Sentinel, ..Service::plain(Protocol::Resp) };
+    pub(crate) const SENTINEL: Service = Service { role: Role::Sentinel, ..Service::plain(Protocol::Resp) };
 
-    pub const fn plain(protocol: Protocol) -> Service {
+    pub(crate) const fn plain(protocol: Protocol) -> Service {
         Service { protocol, is_encrypted: false, role: Role::Cache, db: 0 }
     }
 
-    pub const fn encrypted(protocol: Protocol) -> Service {
+    pub(crate) const fn encrypted(protocol: Protocol) -> Service {
         Service { is_encrypted: true, ..Service::plain(protocol) }
     }
 
-    pub const fn state_server(db: usize) -> Service {
+    pub(crate) const fn state_server(db: usize) -> Service {
         Service { role: Role::StateServer, db, ..Service::plain(Protocol::Resp) }
     }
 
-    pub const fn of_cache(protocol: Protocol, is_encrypted: bool, db: usize) -> Service {
+    pub(crate) const fn of_cache(protocol: Protocol, is_encrypted: bool, db: usize) -> Service {
         Service { is_encrypted, db, ..Service::plain(protocol) }
     }
 }

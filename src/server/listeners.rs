@@ -56,33 +56,33 @@ struct Port {
 }
 
 /// The listeners of a node.
-pub struct Listeners {
+pub(crate) struct Listeners {
     /// In the order of [`PORTS`].
     ports: [Port; PORTS.len()],
     /// The ports of named caches.
     pub(crate) caches: CachePorts,
     /// The TLS setup for new connections.
-    pub tls: RwLock<Option<Arc<ServerConfig>>>,
+    pub(crate) tls: RwLock<Option<Arc<ServerConfig>>>,
     /// The number of connections in their TLS handshake.
-    pub arriving: AtomicUsize,
+    pub(crate) arriving: AtomicUsize,
 }
 
 /// Sockets opened for ports, by index in [`PORTS`]: their addresses, and each worker's sockets.
-pub struct Opened(Vec<(usize, Vec<SocketAddr>, Vec<Vec<Socket>>)>);
+pub(crate) struct Opened(Vec<(usize, Vec<SocketAddr>, Vec<Vec<Socket>>)>);
 
 /// The reason why an address cannot be used.
-pub struct Unavailable {
+pub(crate) struct Unavailable {
     /// The directive that names the port.
-    pub directive: &'static str,
+    pub(crate) directive: &'static str,
     /// The configured address, and the port.
-    pub address: String,
+    pub(crate) address: String,
     /// The system's error.
-    pub source: io::Error,
+    pub(crate) source: io::Error,
 }
 
 impl Listeners {
     /// Creates listeners for `workers` workers, without any port yet.
-    pub fn new(workers: usize) -> Listeners {
+    pub(crate) fn new(workers: usize) -> Listeners {
         let ports = PORTS.map(|(_, service)| {
             let slots = (0..service.map_or(1, |_| workers)).map(|_| Slot::default()).collect();
             Port { addresses: Mutex::default(), open: Mutex::default(), slots }
@@ -96,13 +96,17 @@ impl Listeners {
     }
 
     /// The addresses of the port that `directive` configures.
-    pub fn addresses(&self, directive: Id) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self, directive: Id) -> Vec<SocketAddr> {
         let port = PORTS.iter().zip(&self.ports).find(|((named, ..), _)| *named == directive);
         port.map_or_else(Vec::new, |(_, port)| port.addresses.lock().clone())
     }
 
     /// Opens the ports that `config` configures and whose directive `is_wanted`. Port 0 opens none.
-    pub fn open(&self, config: &Config, is_wanted: impl Fn(Id) -> bool) -> Result<Opened, Unavailable> {
+    pub(crate) fn open(
+        &self,
+        config: &Config,
+        is_wanted: impl Fn(Id) -> bool,
+    ) -> Result<Opened, Unavailable> {
         let mut opened = Vec::new();
         for (at, (directive, ..)) in PORTS.into_iter().enumerate().filter(|(_, (id, ..))| is_wanted(*id)) {
             let port = &self.ports[at];
@@ -118,7 +122,7 @@ impl Listeners {
     }
 
     /// Makes workers listen on the new sockets and close the old ones.
-    pub fn move_to(&self, opened: Opened) {
+    pub(crate) fn move_to(&self, opened: Opened) {
         for (at, found, sockets) in opened.0 {
             let port = &self.ports[at];
             *port.addresses.lock() = found;
@@ -127,7 +131,7 @@ impl Listeners {
     }
 
     /// Refuses new connections from now on.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.ports.iter().for_each(|port| port.move_to(port.slots.iter().map(|_| Vec::new()).collect()));
         self.caches.close();
     }
@@ -208,7 +212,7 @@ pub(crate) fn note_open(state: &State, protocol: Protocol, fd: i32, address: Str
 
 /// Opens sockets for `workers` workers on `port` at every configured address. `own` are addresses that this
 /// node already uses.
-pub fn open_all(
+pub(crate) fn open_all(
     config: &Config,
     directive: Id,
     port: u16,

@@ -36,11 +36,11 @@ use verify::{Authorities, ClientVerifier, NodeVerifier};
 
 /// The TLS setup, as far as TLS is configured.
 #[derive(Default)]
-pub struct Tls {
+pub(crate) struct Tls {
     /// For clients.
-    pub clients: Option<Arc<ServerConfig>>,
+    pub(crate) clients: Option<Arc<ServerConfig>>,
     /// For links between nodes.
-    pub links: Option<link::Tls>,
+    pub(crate) links: Option<link::Tls>,
     /// The same whenever the files allow it, whatever `tls-cluster` says.
     optional_links: Option<link::Tls>,
     in_use: InUse,
@@ -88,7 +88,7 @@ const DIRECTIVES: [Id; 19] = [
 ];
 
 /// The first directive in `change` that requires a new TLS setup, if any.
-pub fn touched(change: &ConfigChange) -> Option<Id> {
+pub(crate) fn touched(change: &ConfigChange) -> Option<Id> {
     // `port` decides what `tls-cluster auto` means.
     DIRECTIVES.into_iter().chain([id::PORT]).find(|directive| change.touches(*directive))
 }

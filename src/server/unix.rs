@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 /// Listens for clients at `path`, with the permissions and the group that `config` gives.
-pub fn listen(config: &Config, path: &str) -> io::Result<LocalListener> {
+pub(crate) fn listen(config: &Config, path: &str) -> io::Result<LocalListener> {
     let listener = os::bind_unix(Path::new(path))?;
     set_access(config, Path::new(path)).map(|()| listener)
 }

@@ -10,8 +10,8 @@
 pub mod catalogue;
 pub(crate) mod edit;
 pub mod log;
-pub mod rules;
-pub mod selector;
+pub(crate) mod rules;
+pub(crate) mod selector;
 
 use super::sync::worker::PerWorker;
 use catalogue::Catalogue;
@@ -30,16 +30,16 @@ pub const DEFAULT: &[u8] = b"default";
 #[derive(Clone, Copy)]
 pub struct Terms<'a> {
     /// The commands and categories that rules can name.
-    pub catalogue: &'a Catalogue,
+    pub(crate) catalogue: &'a Catalogue,
     /// Whether new users and selectors may use all channels (`acl-pubsub-default`).
-    pub all_channels: bool,
+    pub(crate) all_channels: bool,
 }
 
 /// A user. Its alignment gives the count of its references a cache line to itself.
 #[repr(align(64))]
 pub struct User {
     /// Its name.
-    pub name: Box<[u8]>,
+    pub(crate) name: Box<[u8]>,
     rules: RwLock<Arc<Rules>>,
     free: AtomicBool,
     open: AtomicBool,
@@ -58,23 +58,23 @@ impl User {
     }
 
     /// The user's current rules.
-    pub fn rules(&self) -> Arc<Rules> {
+    pub(crate) fn rules(&self) -> Arc<Rules> {
         Arc::clone(&self.rules.read())
     }
 
     /// Whether the user may do everything.
     #[inline]
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.free.load(Ordering::Relaxed)
     }
 
     /// Whether a connection can be this user without a password.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.open.load(Ordering::Relaxed)
     }
 
     /// Whether the user was removed.
-    pub fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
     }
 
@@ -96,9 +96,9 @@ impl User {
 /// The users of a node.
 pub struct Acl {
     /// The commands and categories that rules can name.
-    pub catalogue: Catalogue,
+    pub(crate) catalogue: Catalogue,
     /// Denied requests and logins.
-    pub log: log::Log,
+    pub(crate) log: log::Log,
     default: Arc<User>,
     /// Represents other nodes, which have already checked the requests they forward. Not one of the users.
     /// Each step of a transaction takes a reference, so each worker has its own.
@@ -122,9 +122,9 @@ pub enum SetError {
 #[derive(Default)]
 pub struct Changed {
     /// Users that were removed.
-    pub gone: Vec<Arc<User>>,
+    pub(crate) gone: Vec<Arc<User>>,
     /// Users that got new rules.
-    pub changed: Vec<Arc<User>>,
+    pub(crate) changed: Vec<Arc<User>>,
 }
 
 fn peers(workers: usize, rules: &Rules) -> PerWorker<Arc<User>> {
@@ -133,7 +133,7 @@ fn peers(workers: usize, rules: &Rules) -> PerWorker<Arc<User>> {
 
 impl Acl {
     /// The initial users of a node: only the default user, which needs no password and may do everything.
-    pub fn new(catalogue: Catalogue, all_channels: bool) -> Acl {
+    pub(crate) fn new(catalogue: Catalogue, all_channels: bool) -> Acl {
         let terms = Terms { catalogue: &catalogue, all_channels };
         let unauthenticated = Arc::new(User::new(DEFAULT, Rules::new(terms)));
         let rules = Rules::of_default(terms);
@@ -149,37 +149,37 @@ impl Acl {
     }
 
     /// The terms that rules are parsed with.
-    pub fn terms(&self, all_channels: bool) -> Terms<'_> {
+    pub(crate) fn terms(&self, all_channels: bool) -> Terms<'_> {
         Terms { catalogue: &self.catalogue, all_channels }
     }
 
     /// The user for requests from other nodes, which have already checked the permissions.
-    pub fn peer(&self) -> &Arc<User> {
+    pub(crate) fn peer(&self) -> &Arc<User> {
         self.peer.own()
     }
 
     /// The user for connections that must log in, whatever the default user's password.
-    pub fn unauthenticated(&self) -> &Arc<User> {
+    pub(crate) fn unauthenticated(&self) -> &Arc<User> {
         &self.unauthenticated
     }
 
     /// The default user.
-    pub fn default_user(&self) -> &Arc<User> {
+    pub(crate) fn default_user(&self) -> &Arc<User> {
         &self.default
     }
 
     /// The user called `name`.
-    pub fn user(&self, name: &[u8]) -> Option<Arc<User>> {
+    pub(crate) fn user(&self, name: &[u8]) -> Option<Arc<User>> {
         self.users.read().get(name).cloned()
     }
 
     /// All users by name.
-    pub fn users(&self) -> Vec<Arc<User>> {
+    pub(crate) fn users(&self) -> Vec<Arc<User>> {
         self.users.read().values().cloned().collect()
     }
 
     /// The user called `name`, if `password` allows logging in as that user.
-    pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<User>> {
+    pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<User>> {
         self.user(name).filter(|user| user.rules().admits(password))
     }
 
@@ -199,7 +199,7 @@ impl Acl {
     }
 
     /// Replaces all rules of a user.
-    pub fn define_user<'a>(
+    pub(crate) fn define_user<'a>(
         &self,
         name: &[u8],
         words: impl IntoIterator<Item = &'a [u8]>,
@@ -238,14 +238,14 @@ impl Acl {
     }
 
     /// Sets the only password of the default user; an empty one removes the need for a password.
-    pub fn set_default_password(&self, password: &str) {
+    pub(crate) fn set_default_password(&self, password: &str) {
         let words = password_rules(password);
         let set = self.set_user(DEFAULT, words.iter().map(Vec::as_slice), false);
         debug_assert!(set.is_ok(), "passwords are rules");
     }
 
     /// Removes a user. The default user cannot be removed.
-    pub fn remove(&self, name: &[u8]) -> Option<Arc<User>> {
+    pub(crate) fn remove(&self, name: &[u8]) -> Option<Arc<User>> {
         if name == DEFAULT {
             return None;
         }
@@ -255,7 +255,7 @@ impl Acl {
     }
 
     /// Replaces all users with `wanted`. If that lacks the default user, it gets its initial rules.
-    pub fn replace(&self, mut wanted: BTreeMap<Box<[u8]>, Rules>, all_channels: bool) -> Changed {
+    pub(crate) fn replace(&self, mut wanted: BTreeMap<Box<[u8]>, Rules>, all_channels: bool) -> Changed {
         wanted.entry(DEFAULT.into()).or_insert_with(|| Rules::of_default(self.terms(all_channels)));
         let mut users = self.users.write();
         let mut changes = Changed::default();
@@ -292,6 +292,6 @@ pub(crate) fn password_rules(password: &str) -> Vec<Vec<u8>> {
 }
 
 /// Whether a name contains whitespace or zero bytes, which cannot be written in rules.
-pub fn has_blanks(name: &[u8]) -> bool {
+pub(crate) fn has_blanks(name: &[u8]) -> bool {
     name.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
 }

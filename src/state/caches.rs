@@ -33,10 +33,10 @@ pub(crate) fn members(set: u64) -> impl Iterator<Item = usize> {
 /// What a cache does to its keys; see [`Cache`].
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Rules {
-    pub ttl_ms: i64,
-    pub sliding: bool,
-    pub tombstone_ms: i64,
-    pub stale_ms: i64,
+    pub(crate) ttl_ms: i64,
+    pub(crate) sliding: bool,
+    pub(crate) tombstone_ms: i64,
+    pub(crate) stale_ms: i64,
 }
 
 impl Rules {
@@ -74,7 +74,7 @@ pub(crate) struct Caches {
     /// The keys that have rules, by database. Each thread reads them through a lock of its own.
     patterns: ShardedLock<Vec<KeyPatterns>>,
     /// Held by a command from reading the caches until it has changed them.
-    pub changing: Mutex<()>,
+    pub(crate) changing: Mutex<()>,
 }
 
 impl Default for Caches {

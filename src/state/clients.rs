@@ -5,10 +5,10 @@
 //! worker is woken.
 
 pub(crate) mod guests;
-pub mod limits;
-pub mod monitors;
+pub(crate) mod limits;
+pub(crate) mod monitors;
 pub mod pause;
-pub mod waiting;
+pub(crate) mod waiting;
 
 use super::replication::Waits;
 use super::sync::worker::PerWorker;
@@ -69,15 +69,15 @@ pub enum Unblock {
 
 /// Names that describe a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Labels {
+pub(crate) struct Labels {
     /// The name set by CLIENT SETNAME or HELLO; empty if there is none.
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// The name of the client library, set by CLIENT SETINFO.
-    pub lib_name: Vec<u8>,
+    pub(crate) lib_name: Vec<u8>,
     /// The version of the client library, set by CLIENT SETINFO.
-    pub lib_version: Vec<u8>,
+    pub(crate) lib_version: Vec<u8>,
     /// The user that it is authenticated as.
-    pub user: Vec<u8>,
+    pub(crate) user: Vec<u8>,
 }
 
 impl Default for Labels {
@@ -87,33 +87,33 @@ impl Default for Labels {
 }
 
 /// Flags of a connection.
-pub mod client_flag {
+pub(crate) mod client_flag {
     /// Exempt from `maxmemory-clients`.
-    pub const NO_EVICT: u32 = 1;
+    pub(crate) const NO_EVICT: u32 = 1;
     /// Its reads do not update the keys' access times.
-    pub const NO_TOUCH: u32 = 1 << 1;
+    pub(crate) const NO_TOUCH: u32 = 1 << 1;
     /// Reads from replicas (READONLY).
-    pub const READONLY: u32 = 1 << 2;
+    pub(crate) const READONLY: u32 = 1 << 2;
     /// Connected through a Unix socket.
-    pub const UNIX: u32 = 1 << 3;
+    pub(crate) const UNIX: u32 = 1 << 3;
     /// Closes once its replies are sent.
-    pub const CLOSING: u32 = 1 << 4;
+    pub(crate) const CLOSING: u32 = 1 << 4;
     /// Understands redirections (CLIENT CAPA redirect).
-    pub const REDIRECT: u32 = 1 << 5;
+    pub(crate) const REDIRECT: u32 = 1 << 5;
     /// Imports data from another server (CLIENT IMPORT-SOURCE).
-    pub const IMPORT_SOURCE: u32 = 1 << 6;
+    pub(crate) const IMPORT_SOURCE: u32 = 1 << 6;
     /// Its request is held by CLIENT PAUSE.
-    pub const PAUSED: u32 = 1 << 7;
+    pub(crate) const PAUSED: u32 = 1 << 7;
     /// In MONITOR mode.
-    pub const MONITOR: u32 = 1 << 8;
+    pub(crate) const MONITOR: u32 = 1 << 8;
     /// Its request may be waiting for a key on other nodes.
-    pub const WAITS_ELSEWHERE: u32 = 1 << 9;
+    pub(crate) const WAITS_ELSEWHERE: u32 = 1 << 9;
     /// Connected by TLS.
-    pub const TLS: u32 = 1 << 10;
+    pub(crate) const TLS: u32 = 1 << 10;
     /// Receives events and sends no requests (memcached's `watch`).
-    pub const WATCHER: u32 = 1 << 11;
+    pub(crate) const WATCHER: u32 = 1 << 11;
     /// Used by the node itself to carry out another request: hidden from monitors and logs.
-    pub const INTERNAL: u32 = 1 << 12;
+    pub(crate) const INTERNAL: u32 = 1 << 12;
     /// Runs the commands of a request to `admin-port`, which SLOWLOG and COMMANDLOG leave out.
     pub(crate) const ADMIN_PORT: u32 = 1 << 13;
     /// Is about to close, so its request takes nothing further at other nodes.
@@ -154,70 +154,70 @@ pub mod client_flag {
 
 /// Figures of a connection, updated by its worker as it goes. Sizes in bytes.
 #[derive(Default)]
-pub struct Figures {
+pub(crate) struct Figures {
     /// The number of commands queued by MULTI, plus 1; 0 outside a transaction.
-    pub queued: AtomicUsize,
+    pub(crate) queued: AtomicUsize,
     /// The memory used by queued commands.
-    pub queued_bytes: AtomicUsize,
+    pub(crate) queued_bytes: AtomicUsize,
     /// The number of watched keys.
-    pub watched: AtomicUsize,
+    pub(crate) watched: AtomicUsize,
     /// Input that has not been processed yet.
-    pub input: AtomicUsize,
+    pub(crate) input: AtomicUsize,
     /// Free space in the input buffer.
-    pub input_spare: AtomicUsize,
+    pub(crate) input_spare: AtomicUsize,
     /// Replies that the socket has not accepted yet.
-    pub output: AtomicUsize,
+    pub(crate) output: AtomicUsize,
     /// The total memory that the connection uses.
-    pub memory: AtomicUsize,
+    pub(crate) memory: AtomicUsize,
     /// What its unsent replies take of the budget of requests.
     pub(crate) held: AtomicUsize,
     /// Since when its unsent replies exceed the soft limit, as Unix time in ms; 0 if they do not.
-    pub over_soft_limit_since_ms: AtomicI64,
+    pub(crate) over_soft_limit_since_ms: AtomicI64,
     /// The number of bytes read.
-    pub net_in: AtomicU64,
+    pub(crate) net_in: AtomicU64,
     /// The number of bytes written.
-    pub net_out: AtomicU64,
+    pub(crate) net_out: AtomicU64,
     /// The number of commands run.
-    pub commands: AtomicU64,
+    pub(crate) commands: AtomicU64,
     /// The socket's file descriptor.
-    pub fd: AtomicUsize,
+    pub(crate) fd: AtomicUsize,
 }
 
 /// The part of a connection's state that other threads may use.
 pub struct ClientShared {
     /// Unique in the cluster, and increasing for the lifetime of the process.
-    pub id: u64,
+    pub(crate) id: u64,
     /// Whether it has no connection: then it runs requests of other nodes, or of this node itself.
-    pub is_detached: bool,
+    pub(crate) is_detached: bool,
     /// The client's address, `ip:port`.
-    pub addr: String,
+    pub(crate) addr: String,
     /// The local address that the client connected to.
-    pub laddr: String,
+    pub(crate) laddr: String,
     /// When it connected, as Unix time in ms.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// When it sent its last request, as Unix time in ms.
-    pub active_ms: AtomicI64,
+    pub(crate) active_ms: AtomicI64,
     /// Its names.
-    pub labels: Mutex<Labels>,
+    pub(crate) labels: Mutex<Labels>,
     /// What must still hold when this node knows its cluster's users again.
     pub(super) assumptions: super::cluster::users::Assumptions,
     /// The selected database.
-    pub db: AtomicUsize,
+    pub(crate) db: AtomicUsize,
     /// See [`ClientShared::first_db`].
     pub(crate) first_db: AtomicUsize,
     /// How many of its requests were sampled, and how many of these were for other nodes' slots.
     pub(crate) sampled: AtomicU32,
     pub(crate) foreign: AtomicU32,
     /// The number of its last command.
-    pub command: AtomicUsize,
+    pub(crate) command: AtomicUsize,
     /// Whether pushes are encoded as RESP3.
-    pub resp3: AtomicBool,
+    pub(crate) resp3: AtomicBool,
     /// Flags from [`client_flag`].
-    pub flags: AtomicU32,
+    pub(crate) flags: AtomicU32,
     /// Its figures.
-    pub figures: Figures,
+    pub(crate) figures: Figures,
     /// The number of channels, patterns and shard channels it is subscribed to.
-    pub subscriptions: [AtomicUsize; 3],
+    pub(crate) subscriptions: [AtomicUsize; 3],
     /// Its request that waits for a key of this node, if there is one.
     pub waiter: Mutex<Option<Arc<Waiter>>>,
     /// How its wait at other nodes must end, if it must.
@@ -239,12 +239,12 @@ impl ClientShared {
     }
 
     /// The socket's file descriptor.
-    pub fn fd(&self) -> usize {
+    pub(crate) fn fd(&self) -> usize {
         self.figures.fd.load(Ordering::Relaxed)
     }
 
     /// Puts a message into the connection's inbox and wakes its worker.
-    pub fn send(&self, mut mail: Mail) {
+    pub(crate) fn send(&self, mut mail: Mail) {
         if let Mail::Push(bytes) = &mail
             && (self.is_closed() || self.would_overflow(bytes.len()))
         {
@@ -276,7 +276,7 @@ impl ClientShared {
     }
 
     /// Sets or clears flags from [`client_flag`].
-    pub fn set_flag(&self, flag: u32, on: bool) {
+    pub(crate) fn set_flag(&self, flag: u32, on: bool) {
         if on {
             self.flags.fetch_or(flag, Ordering::Relaxed);
         } else {
@@ -290,17 +290,17 @@ impl ClientShared {
     }
 
     /// Whether any of these flags from [`client_flag`] is set.
-    pub fn has_flag(&self, flag: u32) -> bool {
+    pub(crate) fn has_flag(&self, flag: u32) -> bool {
         self.flags.load(Ordering::Relaxed) & flag != 0
     }
 
     /// Whether it has any subscription.
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
     /// Whether its request waits for a key, on this or another node.
-    pub fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.has_flag(client_flag::WAITS_ELSEWHERE) || self.waiter.lock().is_some()
     }
 
@@ -311,7 +311,7 @@ impl ClientShared {
 
     /// Ends its wait for a key, so that it gets no element from then on; returns false if it is not waiting.
     /// `is_free` says that the caller holds no partition, and can wait until an attempt to serve the client is over.
-    pub fn unblock(&self, how: Unblock, is_free: bool) -> bool {
+    pub(crate) fn unblock(&self, how: Unblock, is_free: bool) -> bool {
         if self.has_flag(client_flag::WAITS_ELSEWHERE) {
             self.unblock.store(Some(how));
             self.wake();
@@ -337,7 +337,7 @@ impl ClientShared {
 
     /// How its wait at other nodes must end. For the connection's own worker, which is woken when this is
     /// set.
-    pub fn take_unblock(&self) -> Option<Unblock> {
+    pub(crate) fn take_unblock(&self) -> Option<Unblock> {
         self.unblock.take()
     }
 
@@ -353,33 +353,33 @@ impl ClientShared {
     }
 
     /// The size of the pushes in the inbox, in bytes.
-    pub fn inbox_bytes(&self) -> usize {
+    pub(crate) fn inbox_bytes(&self) -> usize {
         self.inbox_bytes.load(Ordering::Relaxed)
     }
 
     /// The number of pushes ever put into the inbox.
-    pub fn pushes_sent(&self) -> usize {
+    pub(crate) fn pushes_sent(&self) -> usize {
         self.pushes_sent.load(Ordering::Relaxed)
     }
 
     /// The number of pushes taken out of the inbox.
-    pub fn pushes_received(&self) -> usize {
+    pub(crate) fn pushes_received(&self) -> usize {
         self.pushes_received.load(Ordering::Relaxed)
     }
 
     /// Whether the connection is closed.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
     }
 
     /// Whether the inbox has messages.
     #[inline]
-    pub fn has_mail(&self) -> bool {
+    pub(crate) fn has_mail(&self) -> bool {
         self.mail.load(Ordering::Acquire)
     }
 
     /// Takes the next message; for the connection's own worker.
-    pub fn receive(&self) -> Option<Mail> {
+    pub(crate) fn receive(&self) -> Option<Mail> {
         // The flag is cleared before the queue is read, so that a message added in between sets it again.
         self.mail.store(false, Ordering::Release);
         let mut inbox = self.inbox.lock();
@@ -398,14 +398,14 @@ impl ClientShared {
     }
 
     /// Wakes the connection's worker.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if let Some(waker) = &*self.waker.lock() {
             waker.wake_by_ref();
         }
     }
 
     /// Sets the `waker` to call when a message arrives.
-    pub fn wake_with(&self, waker: &Waker) {
+    pub(crate) fn wake_with(&self, waker: &Waker) {
         *self.waker.lock() = Some(waker.clone());
     }
 }
@@ -422,7 +422,7 @@ pub struct Clients {
     pub(crate) memory_waits: limits::MemoryWaits,
     pub(crate) freezes: Mutex<super::cluster::cut_off::Freezes>,
     /// The number of connections that wait for a key.
-    pub blocked: AtomicUsize,
+    pub(crate) blocked: AtomicUsize,
     /// The memory that connections use, in bytes. A worker's count wraps if it frees what another has added.
     memory: PerWorker<AtomicUsize>,
     stand_ins: PerWorker<OnceLock<Arc<ClientShared>>>,
@@ -441,12 +441,12 @@ impl Clients {
 
     /// Has further connections get ids that no other node gives out, so that an id names one client in the whole cluster.
     /// They begin at a random place in the node's range: the id of a client from before a restart must name no stranger.
-    pub fn number_for(&self, node: NodeId) {
+    pub(crate) fn number_for(&self, node: NodeId) {
         self.last_id.fetch_max(first_id(node) + fastrand::u64(..1 << 31), Ordering::Relaxed);
     }
 
     /// Registers a connection.
-    pub fn add(&self, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
+    pub(crate) fn add(&self, addr: String, laddr: String, now_ms: i64) -> Arc<ClientShared> {
         let client = self.create(false, addr, laddr, now_ms);
         self.by_id.lock().insert(client.id, Arc::clone(&client));
         client
@@ -454,7 +454,7 @@ impl Clients {
 
     /// A client without a connection, for requests of other nodes or of this node itself. It is not listed
     /// among the connections.
-    pub fn detached(&self) -> Arc<ClientShared> {
+    pub(crate) fn detached(&self) -> Arc<ClientShared> {
         self.create(true, String::new(), String::new(), 0)
     }
 
@@ -515,14 +515,14 @@ impl Clients {
     }
 
     /// Sets the function that shuts down a socket, given its file descriptor. Only the first call counts.
-    pub fn hang_up_with(&self, hang_up: fn(usize)) {
+    pub(crate) fn hang_up_with(&self, hang_up: fn(usize)) {
         let _ = self.hang_up.set(hang_up);
     }
 
     /// Closes a connection and removes it at once. The socket is shut down before the caller is told so, not
     /// only when the connection's worker gets to it: clients check whether a connection is still open before
     /// they send a request, which would then be answered by a reset.
-    pub fn kill(&self, client: &ClientShared) {
+    pub(crate) fn kill(&self, client: &ClientShared) {
         let mut by_id = self.by_id.lock();
         if let Some(client) = by_id.remove(&client.id) {
             client.closed.store(true, Ordering::Relaxed);
@@ -557,29 +557,29 @@ impl Clients {
     }
 
     /// Removes a connection.
-    pub fn remove(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         if let Some(client) = self.by_id.lock().remove(&id) {
             client.closed.store(true, Ordering::Relaxed);
         }
     }
 
     /// Asks all connections to close after answering what they have begun.
-    pub fn dismiss(&self) {
+    pub(crate) fn dismiss(&self) {
         self.by_id.lock().values().for_each(|client| client.send(Mail::Leave));
     }
 
     /// The number of connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_id.lock().len()
     }
 
     /// Whether there are no connections.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The connection `id`.
-    pub fn get(&self, id: u64) -> Option<Arc<ClientShared>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<ClientShared>> {
         self.by_id.lock().get(&id).cloned()
     }
 

@@ -6,12 +6,12 @@
 
 pub(crate) mod activity;
 pub(crate) mod announced;
-pub mod awaited;
+pub(crate) mod awaited;
 pub(crate) mod aware;
 pub(crate) mod borrowed;
 pub(crate) mod busy;
 pub(crate) mod clocks;
-pub mod contact;
+pub(crate) mod contact;
 pub(crate) mod cut_off;
 pub(crate) mod dialing;
 pub(crate) mod disk;
@@ -28,14 +28,14 @@ pub(crate) mod protection;
 pub(crate) mod sealed;
 pub(crate) mod sentinel;
 mod sponsor;
-pub mod syncs;
+pub(crate) mod syncs;
 mod traffic;
 pub(crate) mod unknown;
 pub(crate) mod users;
 
-pub use lease::LeaseCheck;
+pub(crate) use lease::LeaseCheck;
 pub(crate) use map::LocalMap;
-pub use proposals::SettingsProposal;
+pub(crate) use proposals::SettingsProposal;
 
 use super::keyspace::Held;
 use super::keyspace::partition::Partition;
@@ -81,7 +81,7 @@ pub struct Cluster {
     releases: EventCount,
     is_release_awaited: AtomicBool,
     /// Distributed transactions that wait for locks here.
-    pub reserving: Queue,
+    pub(crate) reserving: Queue,
     /// The clock that orders distributed transactions.
     pub(crate) sequencer: Sequencer,
     /// The keys at which the transactions of this node's clients have met others.
@@ -101,9 +101,9 @@ pub struct Cluster {
     /// The number of workers: replication streams have a lane for each.
     pub workers: usize,
     /// The links to which other nodes may open further connections, by node and name.
-    pub accepted_links: Mutex<VecMap<(NodeId, u64), Steering>>,
+    pub(crate) accepted_links: Mutex<VecMap<(NodeId, u64), Steering>>,
     /// Settings that clients change, to be proposed in order.
-    pub settings_proposals: Mailbox<Arc<SettingsProposal>>,
+    pub(crate) settings_proposals: Mailbox<Arc<SettingsProposal>>,
     /// The version of the map whose settings this node has applied.
     settled: EventCount,
     /// Whether this node belongs to a cluster, or will join one, but has not received the cluster's settings
@@ -129,7 +129,7 @@ pub struct Cluster {
     /// Likewise those with `pipeline-order all`.
     ordering_all: AtomicU64,
     /// Changes that administrators ask for, on their way to the member's thread.
-    pub admin_proposals: Mailbox<AdminProposal>,
+    pub(crate) admin_proposals: Mailbox<AdminProposal>,
     /// The nodes that administrators want this one to meet, on their way to the member's thread.
     pub(crate) meetings: Mailbox<Meeting>,
     /// The requests of CLUSTER RECOVER, on their way to the same thread.
@@ -164,7 +164,7 @@ pub struct Cluster {
     /// Whether this node starts no further distributed transactions.
     is_closing: AtomicBool,
     /// What this node observes of its contact with other members.
-    pub contact: Contact,
+    pub(crate) contact: Contact,
     /// How its attempts to connect to them have gone.
     pub(crate) dialing: dialing::Dialing,
     /// The clients that have asked any node for the slots.
@@ -178,7 +178,7 @@ pub struct Cluster {
     /// Figures about catch-ups.
     pub syncs: Mutex<syncs::Syncs>,
     /// Where moves are expected to end.
-    pub outlook: Mutex<Outlook>,
+    pub(crate) outlook: Mutex<Outlook>,
     port: AtomicU16,
     failovers: AtomicU64,
     begun_empty: AtomicU64,
@@ -189,19 +189,19 @@ pub struct Cluster {
 }
 
 /// A change that an administrator asks for.
-pub struct AdminProposal {
+pub(crate) struct AdminProposal {
     /// The change. It must be harmless if proposed twice.
-    pub change: Change,
+    pub(crate) change: Change,
     /// Called with the outcome, or with the reason why it is unknown.
-    pub done: Box<dyn FnOnce(Result<Outcome, String>) + Send>,
+    pub(crate) done: Box<dyn FnOnce(Result<Outcome, String>) + Send>,
 }
 
 /// A request of CLUSTER MEET.
 pub(crate) struct Meeting {
     /// The other node, as `join` would name it.
-    pub seed: String,
+    pub(crate) seed: String,
     /// Called once both are in one cluster, or with the reason why they are not.
-    pub done: Box<dyn FnOnce(Result<(), String>) + Send>,
+    pub(crate) done: Box<dyn FnOnce(Result<(), String>) + Send>,
 }
 
 /// A request of CLUSTER RECOVER. It is called with what was done, or with the reason why nothing was.
@@ -209,7 +209,7 @@ pub(crate) type Recovery = Box<dyn FnOnce(Result<String, String>) + Send>;
 
 /// Where to run a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Route {
+pub(crate) enum Route {
     /// On this node.
     Here,
     /// On this node, once a distributed transaction has released the keys.
@@ -238,18 +238,18 @@ impl Cluster {
     }
 
     /// The port that other nodes are told to connect to; 0 if there is none.
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.port.load(Ordering::Relaxed)
     }
 
     /// Sets the port that other nodes are told to connect to.
-    pub fn announce_port(&self, port: u16) {
+    pub(crate) fn announce_port(&self, port: u16) {
         self.port.store(port, Ordering::Relaxed);
     }
 
     /// Whether this node belongs to a cluster.
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.on.load(Ordering::Acquire)
     }
 
@@ -262,12 +262,12 @@ impl Cluster {
     }
 
     /// This node's identity; 0 while it is alone.
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.me.load(Ordering::Acquire)
     }
 
     /// This node's credentials, if it may connect to other nodes.
-    pub fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<Identity> {
         let identity = self.identity.read().clone()?;
         Some(Identity { tls: self.tls(), ..identity })
     }
@@ -278,7 +278,7 @@ impl Cluster {
     }
 
     /// Sets whether and how new links are encrypted.
-    pub fn encrypt(&self, tls: Option<Tls>) {
+    pub(crate) fn encrypt(&self, tls: Option<Tls>) {
         *self.tls.write() = tls;
     }
 
@@ -310,7 +310,7 @@ impl Cluster {
     }
 
     /// Publishes a newer map. The roles of partitions must be set before.
-    pub fn publish(&self, map: Arc<Metadata>) {
+    pub(crate) fn publish(&self, map: Arc<Metadata>) {
         let version = map.version;
         let before = self.map();
         let has_failed_over = before.partitions.iter().zip(&map.partitions).any(|(old, new)| {
@@ -351,13 +351,13 @@ impl Cluster {
 
     /// Sets the databases in which writes are acknowledged before replicas have them: one bit each, the last
     /// for all databases from 63 on.
-    pub fn acknowledge_at_once(&self, databases: u64) {
+    pub(crate) fn acknowledge_at_once(&self, databases: u64) {
         self.at_once.store(databases, Ordering::Relaxed);
     }
 
     /// Whether writes in database `db` are acknowledged before replicas have them.
     #[inline]
-    pub fn acknowledges_at_once(&self, db: usize) -> bool {
+    pub(crate) fn acknowledges_at_once(&self, db: usize) -> bool {
         let bit = super::caches::bit(db);
         self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.pledges.databases() & bit == 0
     }
@@ -373,18 +373,18 @@ impl Cluster {
     }
 
     /// The leader, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         Some(self.leader.load(Ordering::Relaxed)).filter(|leader| *leader != 0)
     }
 
     /// Ready once the map's version differs from `seen`.
-    pub async fn newer(&self, seen: u64) {
+    pub(crate) async fn newer(&self, seen: u64) {
         self.new_maps.own().wait_for(|_| self.version() != seen).await;
     }
 
     /// A token to hold while answers to clients may rest on what [hint holders](crate::cluster::hint_holders) have, or they
     /// are being asked.
-    pub fn rely_on_keepers(&self) -> Arc<()> {
+    pub(crate) fn rely_on_keepers(&self) -> Arc<()> {
         Arc::clone(&self.relying)
     }
 
@@ -401,7 +401,7 @@ impl Cluster {
 
     /// Begins a stream to `node`, whose number is at least `number`, and greater than that of all earlier ones: hint holders
     /// tell the streams of a node apart by it alone.
-    pub fn begin_stream(&self, node: NodeId, number: u64) -> Arc<ReplicationStream> {
+    pub(crate) fn begin_stream(&self, node: NodeId, number: u64) -> Arc<ReplicationStream> {
         let mut streams = self.streams.lock();
         let number = number.max(self.last_stream.load(Ordering::Relaxed) + 1);
         self.last_stream.store(number, Ordering::Relaxed);
@@ -430,40 +430,40 @@ impl Cluster {
     }
 
     /// Prevents further distributed transactions from starting here.
-    pub fn close_transactions(&self) {
+    pub(crate) fn close_transactions(&self) {
         self.is_closing.store(true, Ordering::Release);
     }
 
     /// Whether no further distributed transaction may start here.
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }
 
     /// Whether no distributed transaction coordinated here is running.
-    pub fn coordinates_nothing(&self) -> bool {
+    pub(crate) fn coordinates_nothing(&self) -> bool {
         self.coordinated.is_idle()
     }
 
     /// Reports that a stream has broken, or that its node has refused records: the reconciler has to act.
-    pub fn note_broken(&self) {
+    pub(crate) fn note_broken(&self) {
         self.broken.store(true, Ordering::Release);
         self.breaking.wake();
     }
 
     /// Ready once a stream has broken since the last time this was ready.
-    pub fn poll_broken(&self, task: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_broken(&self, task: &mut Context<'_>) -> Poll<()> {
         self.breaking.register(task.waker());
         if self.broken.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Records that this node has yet to receive the cluster's settings, including its users.
-    pub fn learn_settings(&self) {
+    pub(crate) fn learn_settings(&self) {
         self.learning.store(true, Ordering::Release);
     }
 
     /// Whether this node's settings may differ from those of its cluster.
     #[inline]
-    pub fn is_learning(&self) -> bool {
+    pub(crate) fn is_learning(&self) -> bool {
         self.learning.load(Ordering::Acquire)
     }
 
@@ -474,23 +474,23 @@ impl Cluster {
     }
 
     /// Whether this node has applied the settings of any map.
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.settled.get() > 0
     }
 
     /// Ready once this node has applied the settings of the map's `version`.
-    pub async fn settled(&self, version: u64) {
+    pub(crate) async fn settled(&self, version: u64) {
         self.settled.wait_for(|settled| settled >= version).await;
     }
 
     /// Records that this node founded the cluster: its own settings become those of the cluster.
-    pub fn note_founded(&self) {
+    pub(crate) fn note_founded(&self) {
         self.learning.store(false, Ordering::Release);
         self.founded.store(true, Ordering::Release);
     }
 
     /// Whether [`Cluster::note_founded`] was called since the last call.
-    pub fn take_founded(&self) -> bool {
+    pub(crate) fn take_founded(&self) -> bool {
         self.founded.swap(false, Ordering::AcqRel)
     }
 
@@ -504,12 +504,12 @@ impl Cluster {
     }
 
     /// No ordered transaction above this place has run anywhere: see `state/transaction/order.rs`.
-    pub fn horizon(&self) -> Place {
+    pub(crate) fn horizon(&self) -> Place {
         self.sequencer.horizon(self.version())
     }
 
     /// Reports that a distributed transaction released locks.
-    pub fn note_release(&self) {
+    pub(crate) fn note_release(&self) {
         // Usually nobody waits, and then nothing is written.
         if self.is_release_awaited.load(Ordering::Acquire)
             && self.is_release_awaited.swap(false, Ordering::AcqRel)
@@ -519,13 +519,13 @@ impl Cluster {
     }
 
     /// Ready once a partition was released since the count was `seen`.
-    pub async fn released(&self, seen: u64) {
+    pub(crate) async fn released(&self, seen: u64) {
         self.releases.wait_for(|releases| releases != seen).await;
     }
 
     /// Members that may be gone although the map does not say so. Without a lease, a node receives no newer
     /// map; with one, it does within a second.
-    pub fn doubted(&self) -> VecSet<NodeId> {
+    pub(crate) fn doubted(&self) -> VecSet<NodeId> {
         let (now_ns, has_lease) = (self.now_ns(), self.has_lease());
         let mut unreached = self.contact.unreached(now_ns);
         unreached.retain(|_, failure| !has_lease || now_ns.saturating_sub(failure.seen_ns) < MAP_NS);
@@ -534,7 +534,7 @@ impl Cluster {
 
     /// Members that have just fallen silent: others are about to take their places. If the map still lists
     /// one of them after a second, only this node cannot reach it; without a lease, this node is cut off.
-    pub fn lost(&self) -> VecSet<NodeId> {
+    pub(crate) fn lost(&self) -> VecSet<NodeId> {
         let (now_ns, has_lease) = (self.now_ns(), self.has_lease());
         let mut unreached = self.contact.unreached(now_ns);
         unreached.retain(|_, failure| has_lease && now_ns.saturating_sub(failure.since_ns) < MAP_NS);
@@ -542,7 +542,7 @@ impl Cluster {
     }
 
     /// Where to run a request for the `held` partitions.
-    pub fn route(&self, held: &Held<'_>) -> Route {
+    pub(crate) fn route(&self, held: &Held<'_>) -> Route {
         let (map, me) = (self.local_map(), self.me());
         // The map is in the processor's cache, and the roles of other nodes' partitions are not.
         if held.iter().all(|(number, partition)| !map.is_elsewhere(*number, me) && partition.is_led()) {
@@ -575,7 +575,7 @@ impl Cluster {
     }
 
     /// Whether other nodes have copies of any of the `held` partitions.
-    pub fn is_any_copied(&self, held: &Held<'_>) -> bool {
+    pub(crate) fn is_any_copied(&self, held: &Held<'_>) -> bool {
         let map = self.local_map();
         let copies = |partition: u8| &map.partitions[usize::from(partition)];
         held.iter()
@@ -583,12 +583,12 @@ impl Cluster {
     }
 
     /// Whether this node is the primary of `partition`, according to its map.
-    pub fn leads(&self, partition: u8) -> bool {
+    pub(crate) fn leads(&self, partition: u8) -> bool {
         !self.is_on() || self.local_map().primary(partition) == Some(self.me())
     }
 
     /// The nodes that serve clients.
-    pub fn serving_nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn serving_nodes(&self) -> Vec<NodeId> {
         self.local_map().serving_nodes().collect()
     }
 }

@@ -11,34 +11,34 @@ use std::time::{Duration, Instant};
 #[derive(Default)]
 pub(crate) struct Defrag {
     /// Resident memory that is not in use, in bytes, as the main thread has last measured it.
-    pub waste: AtomicUsize,
-    pub figures: Mutex<Figures>,
+    pub(crate) waste: AtomicUsize,
+    pub(crate) figures: Mutex<Figures>,
 }
 
 /// What all threads have done.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Figures {
-    pub moves: Moves,
+    pub(crate) moves: Moves,
     /// The free blocks of sparse pages in bytes, as each thread has last measured them.
-    pub holes: usize,
+    pub(crate) holes: usize,
     /// How many threads are moving data, since when any has been, and the greatest percentage of its time that one
     /// has taken for that.
     running: usize,
     since: Option<Instant>,
-    pub effort: u32,
+    pub(crate) effort: u32,
     /// For how long data was being moved before.
     earlier: Duration,
 }
 
 impl Figures {
     /// Notes that a thread begins to move data.
-    pub fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         self.running += 1;
         self.since.get_or_insert(now);
     }
 
     /// Notes that a thread has made `moves`, with this `effort`.
-    pub fn add(&mut self, moves: Moves, effort: u32) {
+    pub(crate) fn add(&mut self, moves: Moves, effort: u32) {
         self.moves.hits += moves.hits;
         self.moves.misses += moves.misses;
         self.moves.key_hits += moves.key_hits;
@@ -47,7 +47,7 @@ impl Figures {
     }
 
     /// Notes that a thread has stopped moving data.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.running -= 1;
         if self.running == 0 {
             (self.earlier, self.since, self.effort) = (self.total_time(), None, 0);
@@ -55,17 +55,17 @@ impl Figures {
     }
 
     /// For how long data has been moved without a break.
-    pub fn current_time(&self) -> Duration {
+    pub(crate) fn current_time(&self) -> Duration {
         self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// For how long data has been moved in all.
-    pub fn total_time(&self) -> Duration {
+    pub(crate) fn total_time(&self) -> Duration {
         self.earlier + self.current_time()
     }
 
     /// Resets the counters.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.moves, self.earlier) = Default::default();
     }
 }

@@ -5,12 +5,12 @@
 //! (`state/sync/queue.rs`), or does without, if it merely looks ahead; a thread that holds one never waits for another.
 //! The exception is the one script that has the script lock (`state/scripts.rs`): it may wait for any partition.
 
-pub mod access;
+pub(crate) mod access;
 pub(crate) mod events;
 pub mod evict;
-pub mod expiry;
+pub(crate) mod expiry;
 pub(crate) mod field_events;
-pub mod lazyfree;
+pub(crate) mod lazyfree;
 pub mod partition;
 pub(crate) mod resharding;
 pub(crate) mod usage;
@@ -30,19 +30,19 @@ const SLEEPS: u32 = 50;
 const SLEEP_INTERVAL: std::time::Duration = std::time::Duration::from_micros(50);
 
 /// A partition that has been entered.
-pub type Guard<'a> = LockGuard<'a, Partition>;
+pub(crate) type Guard<'a> = LockGuard<'a, Partition>;
 /// Partitions that have been entered, in ascending order.
-pub type Held<'a> = SmallVec<[(u8, Guard<'a>); 1]>;
+pub(crate) type Held<'a> = SmallVec<[(u8, Guard<'a>); 1]>;
 
 /// Scratch copies of a few partitions.
-pub struct ScratchPartitions {
+pub(crate) struct ScratchPartitions {
     numbers: PartitionSet,
     copies: Vec<Lock<Partition>>,
 }
 
 impl ScratchPartitions {
     /// Empty copies of `partitions`.
-    pub fn new(partitions: impl Iterator<Item = u8>, databases: usize) -> ScratchPartitions {
+    pub(crate) fn new(partitions: impl Iterator<Item = u8>, databases: usize) -> ScratchPartitions {
         let copy = || {
             let mut partition = Partition::new(databases);
             partition.replication = Some(Box::new(Replication::scratch()));
@@ -53,12 +53,12 @@ impl ScratchPartitions {
     }
 
     /// Enters all copies. No other thread uses them.
-    pub fn enter(&self) -> Held<'_> {
+    pub(crate) fn enter(&self) -> Held<'_> {
         self.numbers.iter().zip(self.copies.iter().map(Lock::lock)).collect()
     }
 
     /// Enters the copy of partition `number`, if there is one.
-    pub fn enter_one(&self, number: u8) -> Option<Guard<'_>> {
+    pub(crate) fn enter_one(&self, number: u8) -> Option<Guard<'_>> {
         self.numbers.contains(number).then(|| self.copies[usize::from(self.numbers.rank(number))].lock())
     }
 }
@@ -80,12 +80,7 @@ pub struct Keyspace {
 type Work = Box<dyn FnOnce(&mut Partition) + Send>;
 
 impl Keyspace {
-    /// An empty keyspace of `databases` databases.
-    pub fn new(databases: usize) -> Keyspace {
-        Keyspace::for_workers(databases, 1)
-    }
-
-    /// [`Keyspace::new`] for a node with so many `workers`.
+    /// An empty keyspace of `databases` databases, for so many `workers`.
     pub(crate) fn for_workers(databases: usize, workers: usize) -> Keyspace {
         let counted = |number| {
             let mut partition = Partition::new(databases);
@@ -105,7 +100,7 @@ impl Keyspace {
     }
 
     /// The number of databases.
-    pub fn databases(&self) -> usize {
+    pub(crate) fn databases(&self) -> usize {
         self.databases.load(Ordering::Relaxed)
     }
 
@@ -124,13 +119,13 @@ impl Keyspace {
     /// Enters a partition if it is free or becomes free within about a microsecond. If it is kept for other requests
     /// again and again, this waits its turn among them.
     #[inline(always)]
-    pub fn try_enter(&self, partition: u8) -> Option<Guard<'_>> {
+    pub(crate) fn try_enter(&self, partition: u8) -> Option<Guard<'_>> {
         self.glance(partition).or_else(|| self.enter_contended(partition))
     }
 
     /// Enters a partition, waiting as long as a command may hold it (some milliseconds), but not for a
     /// script, whether it is running or paused.
-    pub fn enter_unless_scripted(&self, partition: u8) -> Option<Guard<'_>> {
+    pub(crate) fn enter_unless_scripted(&self, partition: u8) -> Option<Guard<'_>> {
         self.enter_soon(partition).filter(|partition| !partition.is_paused)
     }
 
@@ -170,24 +165,24 @@ impl Keyspace {
 
     /// Prefetches the lock of a partition.
     #[inline(always)]
-    pub fn prefetch_lock(&self, partition: u8) {
+    pub(crate) fn prefetch_lock(&self, partition: u8) {
         self.partitions[partition as usize].prefetch();
     }
 
     /// Enters a partition if it is free right now: for callers that merely look ahead.
     #[inline(always)]
-    pub fn glance(&self, partition: u8) -> Option<Guard<'_>> {
+    pub(crate) fn glance(&self, partition: u8) -> Option<Guard<'_>> {
         self.partitions[partition as usize].try_lock()
     }
 
     /// Whether each partition is free, or becomes free within some milliseconds.
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         (0..=u8::MAX).all(|partition| self.enter_soon(partition).is_some())
     }
 
     /// Prefetches the entry that probably has hash `h`, if its partition is free.
     #[inline]
-    pub fn prefetch(&self, partition: u8, db: usize, h: u32) {
+    pub(crate) fn prefetch(&self, partition: u8, db: usize, h: u32) {
         if let Some(partition) = self.glance(partition) {
             partition.dbs[db].prefetch(h);
         }
@@ -195,7 +190,7 @@ impl Keyspace {
 
     /// Enters all of `partitions` (ascending, without duplicates) or none. If it needs several, it waits its turn, but
     /// not for a long script or command.
-    pub fn try_enter_all(&self, partitions: impl Iterator<Item = u8>) -> Option<Held<'_>> {
+    pub(crate) fn try_enter_all(&self, partitions: impl Iterator<Item = u8>) -> Option<Held<'_>> {
         self.queue.take_all(&self.partitions, partitions)
     }
 
@@ -206,7 +201,7 @@ impl Keyspace {
 
     /// Runs `work` in a partition at once or, if a script or another thread holds it, in
     /// [`Keyspace::catch_up`].
-    pub fn work_in(&self, partition: u8, work: impl FnOnce(&mut Partition) + Send + 'static) {
+    pub(crate) fn work_in(&self, partition: u8, work: impl FnOnce(&mut Partition) + Send + 'static) {
         match self.try_enter(partition) {
             Some(mut entered) => work(&mut entered),
             None => self.put_off.lock().push((partition, Box::new(work))),
@@ -214,7 +209,7 @@ impl Keyspace {
     }
 
     /// Does postponed work where the partition is free now.
-    pub fn catch_up(&self) {
+    pub(crate) fn catch_up(&self) {
         let put_off = std::mem::take(&mut *self.put_off.lock());
         for (partition, work) in put_off {
             self.work_in(partition, work);
@@ -229,21 +224,21 @@ impl Keyspace {
     }
 
     /// Visits every partition, one after the other. Only for callers that hold no partition.
-    pub fn each(&self, mut visit: impl FnMut(u8, &mut Partition)) {
+    pub(crate) fn each(&self, mut visit: impl FnMut(u8, &mut Partition)) {
         for partition in 0..=u8::MAX {
             visit(partition, &mut self.enter(partition));
         }
     }
 
     /// The number of keys of database `db` that this node serves.
-    pub fn len(&self, db: usize) -> usize {
+    pub(crate) fn len(&self, db: usize) -> usize {
         let mut len = 0;
         self.each(|_, partition| len += if partition.is_led() { partition.dbs[db].key_count() } else { 0 });
         len
     }
 
     /// Whether this node serves no entries.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         (0..self.max_databases).all(|db| self.len(db) == 0)
     }
 }

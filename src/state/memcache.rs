@@ -2,9 +2,9 @@
 //! and watchers.
 
 mod flushes;
-pub mod logins;
+pub(crate) mod logins;
 pub(crate) mod tombstones;
-pub mod watchers;
+pub(crate) mod watchers;
 
 use super::stats::Counter;
 use crate::ordered::{ColdSort, VecMap};
@@ -13,9 +13,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
-/// The counters of memcached requests.
+/// The counters of memcached requests, by their names in `stats`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "the names are those of memcached's `stats`")]
 pub enum Count {
     Requests,
     CmdGet,
@@ -54,13 +53,13 @@ pub struct Counts([Counter; COUNTS]);
 impl Counts {
     /// Adds one. Only the owning worker may call this.
     #[inline]
-    pub fn add(&self, count: Count) {
+    pub(crate) fn add(&self, count: Count) {
         self.of(count).add(1);
     }
 
     /// The counter for `count`.
     #[inline]
-    pub fn of(&self, count: Count) -> &Counter {
+    pub(crate) fn of(&self, count: Count) -> &Counter {
         &self.0[count as usize]
     }
 
@@ -70,36 +69,36 @@ impl Counts {
     }
 
     /// Resets all counters to 0.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.iter().for_each(Counter::reset);
     }
 }
 
 /// A socket on which the node accepts connections.
-pub struct Listener {
+pub(crate) struct Listener {
     /// Its address, with the transport: `tcp:127.0.0.1:11211`.
-    pub address: String,
+    pub(crate) address: String,
     /// Since when it has been open, as Unix time in ms.
-    pub since_ms: i64,
+    pub(crate) since_ms: i64,
 }
 
 /// The node's memcached state.
 #[derive(Default)]
-pub struct Memcache {
+pub(crate) struct Memcache {
     /// Counts by key prefix.
-    pub prefixes: Prefixes,
+    pub(crate) prefixes: Prefixes,
     /// Users that may connect, if a file lists them.
-    pub logins: logins::Logins,
+    pub(crate) logins: logins::Logins,
     /// At a gateway: whether a member has `memcached-flush-all no`.
     pub(crate) nodes_refuse_flush: AtomicBool,
     /// Connections that watch events.
-    pub watchers: watchers::Watchers,
+    pub(crate) watchers: watchers::Watchers,
     /// The sockets on which the node accepts connections of this protocol, by file descriptor.
-    pub listeners: Mutex<VecMap<i32, Listener>>,
+    pub(crate) listeners: Mutex<VecMap<i32, Listener>>,
     /// The verbosity that a client has set. It has no effect but to be reported.
-    pub verbosity: AtomicU32,
+    pub(crate) verbosity: AtomicU32,
     /// When the TLS files were last reloaded, as Unix time in ms; 0 if not since the node started.
-    pub certificates_ms: AtomicI64,
+    pub(crate) certificates_ms: AtomicI64,
     /// Items that have just been flushed or expired.
     pub(crate) tombstones: tombstones::Tombstones,
     /// Databases to flush, with the Unix time in ms at which to do so.
@@ -111,7 +110,7 @@ pub struct Memcache {
 impl Memcache {
     /// Schedules a flush of database `db` at that Unix time in ms (`None`: never), replacing any earlier
     /// schedule.
-    pub fn flush_at(&self, db: usize, at_ms: Option<i64>) {
+    pub(crate) fn flush_at(&self, db: usize, at_ms: Option<i64>) {
         let mut flushes = self.flushes.lock();
         match at_ms {
             Some(at_ms) => flushes.insert(db, at_ms),
@@ -120,7 +119,7 @@ impl Memcache {
     }
 
     /// Takes a database whose flush is due.
-    pub fn due_flush(&self, now_ms: i64) -> Option<usize> {
+    pub(crate) fn due_flush(&self, now_ms: i64) -> Option<usize> {
         let mut flushes = self.flushes.lock();
         let db = *flushes.iter().find(|(_, at_ms)| **at_ms <= now_ms)?.0;
         flushes.remove(&db);
@@ -136,20 +135,20 @@ impl Memcache {
 
 /// The counters of all keys that share a prefix.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct PrefixCounts {
+pub(crate) struct PrefixCounts {
     /// Keys requested.
-    pub get: u64,
+    pub(crate) get: u64,
     /// Keys found.
-    pub hit: u64,
+    pub(crate) hit: u64,
     /// Keys stored.
-    pub set: u64,
+    pub(crate) set: u64,
     /// Keys that clients asked to delete.
-    pub del: u64,
+    pub(crate) del: u64,
 }
 
 /// Counters by key prefix, the part of a key before its first colon, while they are enabled.
 #[derive(Default)]
-pub struct Prefixes {
+pub(crate) struct Prefixes {
     on: AtomicBool,
     counts: Mutex<HashMap<Box<[u8]>, PrefixCounts>>,
 }
@@ -157,18 +156,18 @@ pub struct Prefixes {
 impl Prefixes {
     /// Whether counting is enabled.
     #[inline]
-    pub fn are_counted(&self) -> bool {
+    pub(crate) fn are_counted(&self) -> bool {
         self.on.load(Ordering::Relaxed)
     }
 
     /// Enables or disables counting.
-    pub fn switch(&self, on: bool) {
+    pub(crate) fn switch(&self, on: bool) {
         self.on.store(on, Ordering::Relaxed);
     }
 
     /// Updates the counters of the prefix of `key`, if it has one.
     #[cold]
-    pub fn count(&self, key: &[u8], count: impl FnOnce(&mut PrefixCounts)) {
+    pub(crate) fn count(&self, key: &[u8], count: impl FnOnce(&mut PrefixCounts)) {
         let Some(end) = memchr::memchr(b':', key) else { return };
         let mut counts = self.counts.lock();
         if let Some(known) = counts.get_mut(&key[..end]) {
@@ -188,7 +187,7 @@ impl Prefixes {
     }
 
     /// All counters, by prefix.
-    pub fn all(&self) -> Vec<(Box<[u8]>, PrefixCounts)> {
+    pub(crate) fn all(&self) -> Vec<(Box<[u8]>, PrefixCounts)> {
         let counts = self.counts.lock();
         let mut all: Vec<_> = counts.iter().map(|(prefix, counts)| (prefix.clone(), *counts)).collect();
         all.cold_sort_by(|a, b| a.0.cmp(&b.0));
@@ -196,7 +195,7 @@ impl Prefixes {
     }
 
     /// Removes all counters.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.counts.lock().clear();
     }
 }

@@ -16,8 +16,8 @@ pub(crate) mod files;
 pub(crate) mod import;
 pub mod keyspace;
 pub(crate) mod log;
-pub mod memcache;
-pub mod pubsub;
+pub(crate) mod memcache;
+pub(crate) mod pubsub;
 pub(crate) mod readiness;
 pub(crate) mod regions;
 pub mod replication;
@@ -26,8 +26,8 @@ mod room;
 pub mod scripts;
 pub(crate) mod search;
 pub(crate) mod skipped;
-pub mod snapshots;
-pub mod stats;
+pub(crate) mod snapshots;
+pub(crate) mod stats;
 pub mod sync;
 pub(crate) mod time;
 pub mod transaction;
@@ -43,10 +43,10 @@ use memcache::logins;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
-pub use time::{move_time, moved_ns, unix_ms, unix_ns};
+pub(crate) use time::{move_time, unix_ms, unix_ns};
 
 /// Applies a change of directives. On failure, returns a directive and the reason, and nothing has changed.
-pub type Reconfigure = Box<dyn Fn(&State, &ConfigChange) -> Result<(), (Id, String)> + Send + Sync>;
+pub(crate) type Reconfigure = Box<dyn Fn(&State, &ConfigChange) -> Result<(), (Id, String)> + Send + Sync>;
 
 /// One node's state.
 pub struct State {
@@ -74,9 +74,9 @@ pub struct State {
     /// How many keys the partitions of all nodes have.
     pub(crate) key_counts: cluster::key_counts::KeyCounts,
     /// Candidates for eviction, and its progress.
-    pub eviction: keyspace::evict::Eviction,
+    pub(crate) eviction: keyspace::evict::Eviction,
     /// Large values that are being freed.
-    pub lazyfree: keyspace::lazyfree::Lazyfree,
+    pub(crate) lazyfree: keyspace::lazyfree::Lazyfree,
     /// Defragmentation.
     pub(crate) defrag: defrag::Defrag,
     /// Which databases compress their strings, and their dictionaries.
@@ -84,13 +84,13 @@ pub struct State {
     /// Whether housekeeping removes expired keys (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: AtomicBool,
     /// Whether RESTORE accepts a value whatever its checksum (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
-    pub skip_checksums: AtomicBool,
+    pub(crate) skip_checksums: AtomicBool,
     /// The client that has paused housekeeping (DEBUG PAUSE-CRON), or 0.
-    pub housekeeping_paused_by: AtomicU64,
+    pub(crate) housekeeping_paused_by: AtomicU64,
     /// Clients that cache keys (CLIENT TRACKING).
-    pub tracking: pubsub::tracking::Tracking,
+    pub(crate) tracking: pubsub::tracking::Tracking,
     /// Subscriptions to channels.
-    pub pubsub: pubsub::PubSub,
+    pub(crate) pubsub: pubsub::PubSub,
     /// The connections.
     pub clients: clients::Clients,
     /// The cluster, as this node sees it.
@@ -108,9 +108,9 @@ pub struct State {
     /// The fetches and write-backs of warm mode.
     pub(crate) warm: warm::Warm,
     /// Versions of values.
-    pub versions: keyspace::version::Versions,
+    pub(crate) versions: keyspace::version::Versions,
     /// State that only the memcached protocol needs.
-    pub memcache: memcache::Memcache,
+    pub(crate) memcache: memcache::Memcache,
     /// Its hold on the files in `dir`.
     pub(crate) files: files::Files,
     /// The shared settings as its configuration files have them.
@@ -120,37 +120,37 @@ pub struct State {
     /// Its snapshots.
     pub(crate) snapshots: snapshots::Snapshots,
     /// Counters.
-    pub stats: stats::Stats,
+    pub(crate) stats: stats::Stats,
     /// How fast some counters grow.
-    pub rates: stats::rates::Rates,
+    pub(crate) rates: stats::rates::Rates,
     /// Error replies by code.
-    pub errors: stats::errors::Errors,
+    pub(crate) errors: stats::errors::Errors,
     /// Commands that took long (SLOWLOG).
-    pub slow_commands: stats::command_log::CommandLog,
+    pub(crate) slow_commands: stats::command_log::CommandLog,
     /// Commands with large requests.
-    pub large_requests: stats::command_log::CommandLog,
+    pub(crate) large_requests: stats::command_log::CommandLog,
     /// Commands with large replies.
-    pub large_replies: stats::command_log::CommandLog,
+    pub(crate) large_replies: stats::command_log::CommandLog,
     /// Latency spikes, by cause.
-    pub latency: stats::latency::Latency,
+    pub(crate) latency: stats::latency::Latency,
     /// Connections that see all requests (MONITOR).
-    pub monitors: clients::monitors::Monitors,
+    pub(crate) monitors: clients::monitors::Monitors,
     /// The session of HOTKEYS.
     pub(crate) hot_keys: stats::hot_keys::HotKeys,
     /// Scripts and functions.
-    pub scripts: scripts::Scripts,
+    pub(crate) scripts: scripts::Scripts,
     /// The number of connections to other servers that MIGRATE keeps open for further keys.
-    pub migration_sockets: AtomicUsize,
+    pub(crate) migration_sockets: AtomicUsize,
     /// The pause of client requests, if there is one (CLIENT PAUSE).
-    pub pause: clients::pause::Pause,
+    pub(crate) pause: clients::pause::Pause,
     /// A random identifier of this run of the node, 40 hexadecimal digits.
-    pub run_id: String,
+    pub(crate) run_id: String,
     /// When the node started.
-    pub started: Instant,
+    pub(crate) started: Instant,
     /// The highest memory usage observed, in bytes.
-    pub peak_memory: AtomicUsize,
+    pub(crate) peak_memory: AtomicUsize,
     /// Memory usage at startup, in bytes.
-    pub startup_memory: usize,
+    pub(crate) startup_memory: usize,
     saved_unix: AtomicI64,
     changes_at_save: AtomicU64,
     reconfigure: OnceLock<Reconfigure>,
@@ -320,7 +320,7 @@ impl State {
 
     /// Notifies the clients that watch or cache `key`, and the replicas, that `by` changed it.
     #[inline(always)]
-    pub fn key_changed(
+    pub(crate) fn key_changed(
         &self,
         partition: &mut keyspace::partition::Partition,
         db: usize,
@@ -353,7 +353,7 @@ impl State {
 
     /// Sends pending invalidations and keeps the tracking table small. The caller must not hold a partition.
     #[inline(always)]
-    pub fn settle_tracking(&self) {
+    pub(crate) fn settle_tracking(&self) {
         if self.tracking.is_active() {
             self.settle_trackers();
         }
@@ -373,12 +373,12 @@ impl State {
 
     /// Sets the function that applies changes of directives beyond the configuration. Only the first call
     /// counts.
-    pub fn set_reconfigure(&self, carry_out: Reconfigure) {
+    pub(crate) fn set_reconfigure(&self, carry_out: Reconfigure) {
         let _ = self.reconfigure.set(carry_out);
     }
 
     /// Applies a change of directives.
-    pub fn reconfigure(&self, change: &ConfigChange) -> Result<(), (Id, String)> {
+    pub(crate) fn reconfigure(&self, change: &ConfigChange) -> Result<(), (Id, String)> {
         // Steps that may fail come first, and take effect only after all have succeeded.
         let logins = change.touches(id::MEMCACHED_AUTH_FILE).then(|| logins::Lines::read(&self.config));
         let logins =
@@ -429,7 +429,7 @@ impl State {
     }
 
     /// Records that the data is as it has been saved.
-    pub fn note_save(&self) {
+    pub(crate) fn note_save(&self) {
         self.note_save_time();
         self.note_saved_changes(self.stats.sum(|worker| &worker.changes));
     }
@@ -445,18 +445,18 @@ impl State {
     }
 
     /// When the data was last saved, as Unix time in seconds; initially, when the node started.
-    pub fn last_save(&self) -> i64 {
+    pub(crate) fn last_save(&self) -> i64 {
         self.saved_unix.load(Ordering::Relaxed)
     }
 
     /// The number of changes to keys since the last save.
-    pub fn changes_since_save(&self) -> u64 {
+    pub(crate) fn changes_since_save(&self) -> u64 {
         let changes = self.stats.sum(|worker| &worker.changes);
         changes.saturating_sub(self.changes_at_save.load(Ordering::Relaxed))
     }
 
     /// Current memory usage in bytes; also updates the peak.
-    pub fn used_memory(&self) -> usize {
+    pub(crate) fn used_memory(&self) -> usize {
         self.usage.collect();
         let used = self.usage.total().unwrap_or_else(crate::memory::used);
         self.peak_memory.fetch_max(used, Ordering::Relaxed);
@@ -464,13 +464,13 @@ impl State {
     }
 
     /// Counts an error reply by its code.
-    pub fn count_error(&self, stats: &stats::WorkerStats, text: &[u8]) {
+    pub(crate) fn count_error(&self, stats: &stats::WorkerStats, text: &[u8]) {
         stats.errors.add(1);
         self.errors.count(text, false);
     }
 
     /// Counts an error reply whose code a script may have made up.
-    pub fn count_made_up(&self, stats: &stats::WorkerStats, text: &[u8]) {
+    pub(crate) fn count_made_up(&self, stats: &stats::WorkerStats, text: &[u8]) {
         stats.errors.add(1);
         self.errors.count(text, true);
     }
@@ -498,20 +498,20 @@ impl State {
     }
 
     /// Asks all threads to stop.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopping.set(1);
         self.lazyfree.stop();
     }
 
     /// Stops the node because of a fatal error: logs the reason, and asks all threads to stop.
-    pub fn fail(&self, why: String) {
+    pub(crate) fn fail(&self, why: String) {
         tracing::error!("{}", self.config.for_log(&why));
         let _ = self.failure.set(why);
         self.stop();
     }
 
     /// Whether the threads have been asked to stop.
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.get() == 1
     }
 
@@ -521,7 +521,7 @@ impl State {
     }
 
     /// Asks the node to stop; in a cluster, it first hands over the partitions it serves.
-    pub fn leave(&self) {
+    pub(crate) fn leave(&self) {
         if !self.cluster.is_on() && self.exports.connected().is_empty() {
             return self.stop();
         }
@@ -534,12 +534,12 @@ impl State {
     }
 
     /// Ready once the node is asked to hand over its partitions and stop.
-    pub async fn asked_to_leave(&self) {
+    pub(crate) async fn asked_to_leave(&self) {
         self.leaving.wait_for(|leaving| leaving == 1).await;
     }
 
     /// Ready once the threads are asked to stop.
-    pub async fn stopped(&self) {
+    pub(crate) async fn stopped(&self) {
         self.stopping.wait_for(|stopping| stopping == 1).await;
     }
 }

@@ -20,11 +20,11 @@ pub(crate) mod census;
 mod delivery;
 mod listing;
 pub(crate) mod neighbour;
-pub mod notice;
+pub(crate) mod notice;
 mod order;
 pub(crate) mod outbox;
 mod relay;
-pub mod remote_subscribers;
+pub(crate) mod remote_subscribers;
 pub mod tracking;
 pub(crate) mod upkeep;
 
@@ -57,7 +57,7 @@ type OfPattern = (Reading, Receivers);
 
 /// The subscriptions of a node.
 #[derive(Default)]
-pub struct PubSub {
+pub(crate) struct PubSub {
     channels: RwLock<HashMap<Box<[u8]>, Receivers>>,
     shards: RwLock<HashMap<Box<[u8]>, Receivers>>,
     patterns: RwLock<BTreeMap<Box<[u8]>, OfPattern>>,
@@ -151,7 +151,7 @@ fn message<'a>(words: &'a [&'a [u8]]) -> Message<'a> {
 
 impl PubSub {
     /// Subscribes `client`, which must not have this subscription yet.
-    pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+    pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
         let mut changed = self.changed.lock();
         self.of_cache_ports.fetch_add(usize::from(client.first_db() != 0), Ordering::Relaxed);
         self.of_sentinels.fetch_add(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
@@ -180,7 +180,7 @@ impl PubSub {
     }
 
     /// Removes a subscription of `client`.
-    pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+    pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
         let mut changed = self.changed.lock();
         let leave = |receivers: &mut Receivers| {
             receivers.retain(|other| !Arc::ptr_eq(other, client));
@@ -217,12 +217,12 @@ impl PubSub {
     }
 
     /// Whether any subscription may receive keyspace events.
-    pub fn hears_events(&self) -> bool {
+    pub(crate) fn hears_events(&self) -> bool {
         self.for_events.load(Ordering::Relaxed) > 0
     }
 
     /// Sends `text` to the subscribers of the channel or shard channel `channel`, and returns their number.
-    pub fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
+    pub(crate) fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
         self.publish_except(0, kind, channel, text)
     }
 
@@ -305,7 +305,7 @@ impl PubSub {
     }
 
     /// How many subscribers [`PubSub::publish`] would reach.
-    pub fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
+    pub(crate) fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
         let mut receivers = self.listeners(kind, channel);
         if kind == Kind::Channel {
             let patterns = self.patterns.read();
@@ -343,14 +343,14 @@ impl PubSub {
     }
 
     /// Visits each channel, shard channel and pattern with its subscribers.
-    pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &[Arc<ClientShared>])) {
+    pub(crate) fn each(&self, mut visit: impl FnMut(Kind, &[u8], &[Arc<ClientShared>])) {
         self.channels.read().iter().for_each(|(name, clients)| visit(Kind::Channel, name, clients));
         self.shards.read().iter().for_each(|(name, clients)| visit(Kind::Shard, name, clients));
         self.patterns.read().iter().for_each(|(name, (_, clients))| visit(Kind::Pattern, name, clients));
     }
 
     /// The number of subscribers of the channel, shard channel or pattern `name`.
-    pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
+    pub(crate) fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
         let count = match kind {
             Kind::Channel => self.channels.read().get(name).map(|clients| self.count_of(clients)),
             Kind::Shard => self.shards.read().get(name).map(|clients| self.count_of(clients)),
@@ -360,7 +360,7 @@ impl PubSub {
     }
 
     /// The number of channels or shard channels with subscribers, or the number of patterns.
-    pub fn len(&self, kind: Kind) -> usize {
+    pub(crate) fn len(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel => self.channels.read().len(),
             Kind::Shard => self.shards.read().len(),
@@ -374,7 +374,7 @@ impl PubSub {
     }
 
     /// Whether there are no subscriptions.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Relaxed) == 0
     }
 }

@@ -21,10 +21,10 @@ mod link;
 pub(crate) mod logged;
 mod notices;
 pub(crate) mod quotes;
-pub mod read_leases;
-pub mod recent;
+pub(crate) mod read_leases;
+pub(crate) mod recent;
 mod record;
-pub mod restored;
+pub(crate) mod restored;
 pub(crate) mod staging;
 mod stream;
 pub(crate) mod tail;
@@ -32,11 +32,12 @@ pub(crate) mod unreplicated;
 mod waits;
 
 pub use acknowledgement::{Acknowledgement, Refused};
-pub use link::ReplicaLink;
-pub use record::{Head, Record, append_entries, entries};
+pub(crate) use link::ReplicaLink;
+pub use record::Record;
+pub(crate) use record::{Head, append_entries, entries};
 pub(crate) use stream::Haste;
-pub use stream::{ReplicationStream, StreamFrame};
-pub use waits::Waits;
+pub use stream::ReplicationStream;
+pub(crate) use waits::Waits;
 
 use super::cluster::Cluster;
 use super::keyspace::partition::DbKey;
@@ -81,7 +82,7 @@ pub struct Replication {
     pub role: Role,
     /// At the primary: whether the partition is about to be handed over, and accepts no further
     /// distributed transactions.
-    pub is_closing: bool,
+    pub(crate) is_closing: bool,
     /// Whether the copy is complete up to its [last entry](Replication::last_entry). False during a catch-up.
     pub is_whole: bool,
     /// Whether effects are written even if there is no replica.
@@ -91,7 +92,7 @@ pub struct Replication {
     /// Whether `effects` hold a large value that was encoded ahead. The log may then take their buffer without copying.
     has_encoded: bool,
     /// The version of the map from which this node learned of the current `epoch`.
-    pub since: u64,
+    pub(crate) since: u64,
     /// At the primary: the replicas that entries are sent to.
     pub replicas: Vec<ReplicaLink>,
     /// At a replica: its right to answer reads, while that is being renewed.
@@ -112,14 +113,14 @@ pub struct Replication {
     pub sequence: u64,
     /// The epoch in which the last entry was written. Two primaries may have written different entries with the same
     /// number.
-    pub made_in: u64,
+    pub(crate) made_in: u64,
 
     /// At a replica: the latest catch-up in this epoch.
     pub(crate) incoming: Option<catch_up::Incoming>,
     /// Whether this node's last copy was outdated, and was dropped because clients needed the memory.
     pub(crate) was_dropped_for_memory: bool,
     /// At a replica: the number of the stream that it follows or is synced from; 0 if there is none.
-    pub stream: u64,
+    pub(crate) stream: u64,
     /// The staged arguments that `effects` refer to.
     pub(super) referred: Vec<Arc<Argument>>,
     /// In a scratch copy: all keys changed so far. `None` in any other copy.
@@ -131,7 +132,7 @@ pub struct Replication {
     /// Set while the copy may be outdated: it comes from disk, or has fallen behind.
     pub(crate) restored: Option<restored::Restored>,
     /// At a replica: the most recent entries, if the partition has other replicas.
-    pub recent: Recent,
+    pub(crate) recent: Recent,
     /// At a replica: large values that are on their way.
     pub(crate) staged: Staged,
     /// The answers to requests from other nodes, kept so that a retry does not run twice.
@@ -142,7 +143,7 @@ pub struct Replication {
 
 impl Replication {
     /// The state of a partition for which this node has `role`.
-    pub fn new(role: Role, epoch: u64) -> Replication {
+    pub(crate) fn new(role: Role, epoch: u64) -> Replication {
         Replication {
             role,
             epoch,
@@ -177,7 +178,7 @@ impl Replication {
     }
 
     /// The state of a scratch copy: nothing is sent, but changes are recorded.
-    pub fn scratch() -> Replication {
+    pub(crate) fn scratch() -> Replication {
         let mut replication = Replication::new(Role::Primary, 0);
         replication.is_recording = true;
         replication.touched = Some(Vec::new());
@@ -190,7 +191,7 @@ impl Replication {
     }
 
     /// Consumes a scratch copy; returns the effects of everything done to it, and the keys that changed.
-    pub fn into_effects(self) -> (Vec<u8>, Vec<(usize, Vec<u8>)>) {
+    pub(crate) fn into_effects(self) -> (Vec<u8>, Vec<(usize, Vec<u8>)>) {
         (self.effects, sorted_unique(self.touched.unwrap_or_default()))
     }
 
@@ -222,13 +223,13 @@ impl Replication {
     }
 
     /// The last entry written or applied.
-    pub fn last_entry(&self) -> EntryId {
+    pub(crate) fn last_entry(&self) -> EntryId {
         EntryId { epoch: self.made_in, sequence: self.sequence }
     }
 
     /// Whether there are replicas to send changes to, or changes are recorded, logged or followed anyway.
     #[inline]
-    pub fn is_copied(&self) -> bool {
+    pub(crate) fn is_copied(&self) -> bool {
         if !self.replicas.is_empty() || self.is_recording {
             return true;
         }
@@ -237,7 +238,7 @@ impl Replication {
     }
 
     /// Records that `key` changed.
-    pub fn note(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn note(&mut self, db: usize, key: &[u8]) {
         self.remember(db, key);
         // Repeated changes to one key are mostly consecutive; other duplicates are removed when the keys are
         // taken.
@@ -251,7 +252,7 @@ impl Replication {
     }
 
     /// Takes the keys that changed since the last call.
-    pub fn take_changed(&mut self) -> Vec<DbKey> {
+    pub(crate) fn take_changed(&mut self) -> Vec<DbKey> {
         sorted_unique(std::mem::take(&mut self.changed))
     }
 
@@ -280,28 +281,28 @@ impl Replication {
     }
 
     /// The number of recorded key changes.
-    pub fn noted(&self) -> usize {
+    pub(crate) fn noted(&self) -> usize {
         self.changed.len()
     }
 
     /// Removes the last recorded change: the replicas are told of it by another effect.
-    pub fn retract(&mut self) {
+    pub(crate) fn retract(&mut self) {
         self.changed.pop();
     }
 
     /// Whether any key changed since the last [`Replication::take_changed`].
     #[inline]
-    pub fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// The buffer for the effects of the current command.
-    pub fn effects(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn effects(&mut self) -> &mut Vec<u8> {
         &mut self.effects
     }
 
     /// Records the answer to a request with the effects of the current command.
-    pub fn complete(&mut self, request: u64, answer: Option<&[u8]>) {
+    pub(crate) fn complete(&mut self, request: u64, answer: Option<&[u8]>) {
         self.completions.add(request, answer);
         if self.is_copied() {
             effect::write_complete(&mut self.effects, request, answer);
@@ -318,7 +319,7 @@ impl Replication {
 
     /// Ends the current command: its effects, if any, become an entry that is sent to all replicas.
     #[inline]
-    pub fn commit(&mut self, partition: u8) {
+    pub(crate) fn commit(&mut self, partition: u8) {
         self.commit_with(partition, Haste::Now);
     }
 
@@ -414,7 +415,7 @@ impl Replication {
     /// Adds the positions that a reply based on the partition's current state must wait for. With `at_once`,
     /// a reply waits only for replicas that are far behind, since unacknowledged records take memory.
     #[inline]
-    pub fn add_waits(&self, waits: &mut Waits, at_once: bool) {
+    pub(crate) fn add_waits(&self, waits: &mut Waits, at_once: bool) {
         self.add_waits_of(waits, at_once, true);
     }
 
@@ -451,7 +452,7 @@ impl Replication {
 
     /// Starts sending entries to another node, whose copy is in sync. `begun` is the number of copies that
     /// had been given up when this one was started.
-    pub fn attach(&mut self, stream: Arc<ReplicationStream>, begun: u64) {
+    pub(crate) fn attach(&mut self, stream: Arc<ReplicationStream>, begun: u64) {
         self.detach(stream.node);
         self.replicas.push_mut(ReplicaLink::new(stream, begun)).in_sync = true;
         self.restart_move();
@@ -459,7 +460,7 @@ impl Replication {
 
     /// Attaches a replica like [`Replication::attach`], whose copy ends at `last`, and sends it the missing
     /// entries; returns false if these are not known.
-    pub fn attach_behind(
+    pub(crate) fn attach_behind(
         &mut self,
         partition: u8,
         stream: &Arc<ReplicationStream>,
@@ -488,7 +489,7 @@ impl Replication {
     ///
     /// No reply is sent until all replicas have acknowledged the empty entry; hint holders cannot stand in for that. So
     /// if a replica lacks a confirmed write, that write is from the same epoch as the replica's last entry.
-    pub fn begin_to_serve(&mut self, partition: u8) {
+    pub(crate) fn begin_to_serve(&mut self, partition: u8) {
         debug_assert!(!self.is_syncing(), "a replica that catches up would count as in sync");
         self.role = Role::Primary;
         if self.made_in != self.epoch {
@@ -520,27 +521,27 @@ impl Replication {
     }
 
     /// Whether any replica is catching up.
-    pub fn is_syncing(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.replicas.iter().any(ReplicaLink::is_syncing)
     }
 
     /// Stops sending to `node`.
-    pub fn detach(&mut self, node: NodeId) {
+    pub(crate) fn detach(&mut self, node: NodeId) {
         self.replicas.retain(|replica| replica.stream.node != node);
     }
 
     /// Whether `node` has a copy, or is being sent one.
-    pub fn is_copied_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_copied_to(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.stream.node == node)
     }
 
     /// The replica on `node`.
-    pub fn replica(&mut self, node: NodeId) -> Option<&mut ReplicaLink> {
+    pub(crate) fn replica(&mut self, node: NodeId) -> Option<&mut ReplicaLink> {
         self.replicas.iter_mut().find(|replica| replica.stream.node == node)
     }
 
     /// The lane and position that each in-sync replica must acknowledge to have everything written so far.
-    pub fn goals(&self) -> Vec<(Arc<ReplicationStream>, u64)> {
+    pub(crate) fn goals(&self) -> Vec<(Arc<ReplicationStream>, u64)> {
         self.replicas
             .iter()
             .filter(|replica| replica.in_sync)
@@ -550,7 +551,7 @@ impl Replication {
 
     /// Whether all replicas have acknowledged every entry. Replicas that catch up are ignored: they start over under
     /// the next primary, and refuse entries that arrive late.
-    pub fn has_all_arrived(&self) -> bool {
+    pub(crate) fn has_all_arrived(&self) -> bool {
         // Nothing depends on a joining node's disk yet, so a hand-over does not wait for its fsync.
         let has_all = |replica: &ReplicaLink| {
             if replica.in_sync { replica.has_caught_up() } else { replica.lane().has(replica.last) }

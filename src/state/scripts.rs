@@ -32,34 +32,34 @@ const OWN_SPARES: usize = 32;
 const COMMON_SPARES: usize = 32;
 
 /// A script that exceeds its time limit.
-pub struct Slow {
+pub(crate) struct Slow {
     /// Whether it is a function, not a script.
-    pub is_function: bool,
+    pub(crate) is_function: bool,
     /// The function's name; empty for a script.
-    pub name: String,
+    pub(crate) name: String,
     /// The request that called it.
-    pub request: OwnedArgs,
+    pub(crate) request: OwnedArgs,
     /// When it started, as Unix time in ms.
-    pub began_ms: i64,
+    pub(crate) began_ms: i64,
 }
 
 /// Figures about scripts and functions that are available without locking their machines.
 #[derive(Default)]
-pub struct Figures {
+pub(crate) struct Figures {
     /// The number of cached scripts.
-    pub scripts: AtomicUsize,
+    pub(crate) scripts: AtomicUsize,
     /// The memory used by scripts, in bytes.
-    pub scripts_memory: AtomicUsize,
+    pub(crate) scripts_memory: AtomicUsize,
     /// The memory used by the scripts' virtual machine, in bytes.
-    pub scripts_vm: AtomicUsize,
+    pub(crate) scripts_vm: AtomicUsize,
     /// The number of libraries.
-    pub libraries: AtomicUsize,
+    pub(crate) libraries: AtomicUsize,
     /// The number of functions in all libraries.
-    pub functions: AtomicUsize,
+    pub(crate) functions: AtomicUsize,
     /// The memory used by libraries, in bytes.
-    pub functions_memory: AtomicUsize,
+    pub(crate) functions_memory: AtomicUsize,
     /// The memory used by the functions' virtual machine, in bytes.
-    pub functions_vm: AtomicUsize,
+    pub(crate) functions_vm: AtomicUsize,
 }
 
 /// The virtual machines for scripts and for functions, each created on first use.
@@ -101,15 +101,15 @@ pub struct Scripts {
     /// Increases when the scripts are flushed or libraries change.
     generation: AtomicU64,
     /// The libraries that clients of other nodes have changed, and clients of this node have not named since.
-    pub adopted: Mutex<BTreeSet<String>>,
+    pub(crate) adopted: Mutex<BTreeSet<String>>,
     /// For how many runs yet a script is expected to access undeclared keys, by [`Scripts::fingerprint`].
     strays: ReadMostly<HashMap<u64, AtomicU8>>,
     /// Figures for INFO.
-    pub figures: Figures,
+    pub(crate) figures: Figures,
 }
 
 /// The right to wait for partitions and to change scripts; released when dropped.
-pub struct ScriptLock<'a>(&'a Scripts);
+pub(crate) struct ScriptLock<'a>(&'a Scripts);
 
 impl Drop for ScriptLock<'_> {
     fn drop(&mut self) {
@@ -208,13 +208,13 @@ impl Scripts {
 
     /// Takes the script lock, if it is free.
     #[inline]
-    pub fn try_lock(&self) -> Option<ScriptLock<'_>> {
+    pub(crate) fn try_lock(&self) -> Option<ScriptLock<'_>> {
         let is_taken = self.is_locked.load(Ordering::Relaxed) || self.is_locked.swap(true, Ordering::Acquire);
         (!is_taken).then(|| ScriptLock(self))
     }
 
     /// Identifies a script on this node, given the source, digest or name that it is called by.
-    pub fn fingerprint(called: &[u8]) -> u64 {
+    pub(crate) fn fingerprint(called: &[u8]) -> u64 {
         u64::from(hash(called)) << 32 | called.len() as u64
     }
 
@@ -284,7 +284,7 @@ impl Scripts {
     }
 
     /// The scripts of EVAL. They are locked only briefly, as only copies of them run.
-    pub fn eval(&self) -> MutexGuard<'_, Option<eval::Scripts>> {
+    pub(crate) fn eval(&self) -> MutexGuard<'_, Option<eval::Scripts>> {
         self.main.eval.lock()
     }
 
@@ -300,7 +300,7 @@ impl Scripts {
     }
 
     /// The libraries of functions. Only copies of them run, and only the holder of the script lock changes them.
-    pub fn functions(&self) -> MutexGuard<'_, Option<Libraries>> {
+    pub(crate) fn functions(&self) -> MutexGuard<'_, Option<Libraries>> {
         self.main.functions.lock()
     }
 
@@ -335,18 +335,18 @@ impl Scripts {
     }
 
     /// Allows scripts to run commands that are normally denied to them (DEBUG SET-DISABLE-DENY-SCRIPTS).
-    pub fn allow_all(&self, allow: bool) {
+    pub(crate) fn allow_all(&self, allow: bool) {
         self.unrestricted.store(allow, Ordering::Relaxed);
     }
 
     /// Whether scripts may run commands that are normally denied to them.
-    pub fn may_run_all(&self) -> bool {
+    pub(crate) fn may_run_all(&self) -> bool {
         self.unrestricted.load(Ordering::Relaxed)
     }
 
     /// Begins the run of a script.
     #[inline]
-    pub fn begin(&self) -> Running<'_> {
+    pub(crate) fn begin(&self) -> Running<'_> {
         Running { scripts: self, wrote: false, waits: false, control: None }
     }
 
@@ -357,19 +357,19 @@ impl Scripts {
 
     /// Whether a script has exceeded its time limit.
     #[inline]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.switches.on().any(Features::SLOW_SCRIPT)
     }
 
     /// Whether a script is running in place.
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         let is_in_use =
             |machines: &CachePadded<Machines>| machines.eval.is_locked() || machines.functions.is_locked();
         self.main.functions.is_locked() || self.own.iter().any(is_in_use)
     }
 
     /// Kills the scripts that have exceeded their time limit; an error says why none could be.
-    pub fn kill(&self, function: bool) -> Result<(), Unkillable> {
+    pub(crate) fn kill(&self, function: bool) -> Result<(), Unkillable> {
         let kill = |(slow, control): &(Slow, Arc<Control>)| {
             if control.wrote.load(Ordering::Relaxed) {
                 return Err(Unkillable::Wrote);
@@ -387,13 +387,13 @@ impl Scripts {
 
     /// Calls `tell` with the script that has exceeded its time limit, if there is one, and its running time
     /// in ms.
-    pub fn slow<R>(&self, tell: impl FnOnce(Option<(&Slow, i64)>) -> R) -> R {
+    pub(crate) fn slow<R>(&self, tell: impl FnOnce(Option<(&Slow, i64)>) -> R) -> R {
         let slow = self.slow.lock();
         tell(slow.first().map(|(slow, _)| (slow, unix_ms() - slow.began_ms)))
     }
 
     /// Records that the scripts have changed, and updates the figures for INFO.
-    pub fn note_scripts(&self, scripts: Option<&eval::Scripts>) {
+    pub(crate) fn note_scripts(&self, scripts: Option<&eval::Scripts>) {
         // The workers must not keep the sources of dropped scripts in memory.
         for found in self.found.iter() {
             found.lock().clear();
@@ -409,7 +409,7 @@ impl Scripts {
 
     /// Records that libraries have changed: updates the figures for INFO, and forgets which keys functions
     /// access, as a name may now stand for another function.
-    pub fn note_functions(&self, libraries: Option<&Libraries>) {
+    pub(crate) fn note_functions(&self, libraries: Option<&Libraries>) {
         self.strays.write().clear();
         self.drop_copies();
         let figures = &self.figures;

@@ -33,7 +33,7 @@ pub(crate) enum Condition {
 
 /// What a client's command leaves to a task.
 #[derive(Clone, Copy)]
-pub enum Job {
+pub(crate) enum Job {
     /// SAVE.
     Save,
     /// BGSAVE.
@@ -50,7 +50,7 @@ pub enum Job {
 
 /// The options of DEBUG RELOAD.
 #[derive(Clone, Copy)]
-pub struct Reload {
+pub(crate) struct Reload {
     pub(crate) saves: bool,
     pub(crate) flushes: bool,
     pub(crate) merges: bool,
@@ -71,7 +71,7 @@ pub struct Stop {
 
 /// What a client has said with REPLCONF about the file that SYNC sends it.
 #[derive(Clone, Copy, Default)]
-pub struct Export {
+pub(crate) struct Export {
     /// Whether a mark may end the file, so that its length need not be known.
     pub(crate) takes_mark: bool,
     pub(crate) omits_keys: bool,

@@ -2,13 +2,13 @@
 //!
 //! Only its worker writes a counter, with a plain load and store; readers add up the counters of all workers.
 
-pub mod command_log;
-pub mod errors;
+pub(crate) mod command_log;
+pub(crate) mod errors;
 pub(crate) mod handover;
-pub mod histogram;
+pub(crate) mod histogram;
 pub(crate) mod hot_keys;
-pub mod latency;
-pub mod rates;
+pub(crate) mod latency;
+pub(crate) mod rates;
 pub(crate) mod requests;
 
 use super::memcache::{Count, Counts};
@@ -27,18 +27,18 @@ pub struct Counter(AtomicU64);
 
 impl Counter {
     /// A counter at 0.
-    pub const fn zero() -> Counter {
+    pub(crate) const fn zero() -> Counter {
         Counter(AtomicU64::new(0))
     }
 
     /// Adds `n`. Only the owning worker may call this.
     #[inline]
-    pub fn add(&self, n: u64) {
+    pub(crate) fn add(&self, n: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(n), Ordering::Relaxed);
     }
 
     /// Raises the value to at least `n`. Only the owning worker may call this.
-    pub fn raise(&self, n: u64) {
+    pub(crate) fn raise(&self, n: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).max(n), Ordering::Relaxed);
     }
 
@@ -53,12 +53,12 @@ impl Counter {
     }
 
     /// The current value.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Resets the value to 0.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
 }
@@ -67,30 +67,30 @@ impl Counter {
 #[derive(Default)]
 pub struct CommandStats {
     /// Calls that ran.
-    pub calls: Counter,
+    pub(crate) calls: Counter,
     /// The total time of those calls, in ns.
-    pub nanos: Counter,
+    pub(crate) nanos: Counter,
     /// Calls refused before they ran.
-    pub rejected: Counter,
+    pub(crate) rejected: Counter,
     /// Calls that ran and returned an error.
-    pub failed: Counter,
+    pub(crate) failed: Counter,
     /// The distribution of their durations, while `latency-tracking` is on.
-    pub latency: OnceLock<Box<Histogram>>,
+    pub(crate) latency: OnceLock<Box<Histogram>>,
 }
 
 /// The counters of a named cache, at the node that serves the keys.
 #[derive(Default)]
 pub(crate) struct CacheStats {
-    pub hits: Counter,
-    pub misses: Counter,
-    pub evictions: Counter,
-    pub expiries: Counter,
+    pub(crate) hits: Counter,
+    pub(crate) misses: Counter,
+    pub(crate) evictions: Counter,
+    pub(crate) expiries: Counter,
     /// Those of the hits that got a stale value.
-    pub stale_hits: Counter,
+    pub(crate) stale_hits: Counter,
     /// Writes that a tombstone has stopped.
-    pub dropped_writes: Counter,
+    pub(crate) dropped_writes: Counter,
     /// Its part of [`WorkerStats::refused_writes`]. Unlike the others, this counts at the client's node.
-    pub refused_writes: Counter,
+    pub(crate) refused_writes: Counter,
 }
 
 impl CacheStats {
@@ -113,80 +113,80 @@ pub struct WorkerStats {
     /// The number of the worker; for any other thread, the number of workers.
     pub(crate) worker: usize,
     /// Counters by command number.
-    pub commands: Box<[CommandStats]>,
+    pub(crate) commands: Box<[CommandStats]>,
     /// Connections accepted.
-    pub connections: Counter,
+    pub(crate) connections: Counter,
     /// Connections refused because there were too many.
-    pub rejected_connections: Counter,
+    pub(crate) rejected_connections: Counter,
     /// Bytes read from clients.
-    pub input_bytes: Counter,
+    pub(crate) input_bytes: Counter,
     /// Bytes written to clients.
-    pub output_bytes: Counter,
+    pub(crate) output_bytes: Counter,
     /// Keys found by reads.
-    pub hits: Counter,
+    pub(crate) hits: Counter,
     /// Keys not found by reads.
-    pub misses: Counter,
+    pub(crate) misses: Counter,
     /// Requests that were answered from copies of other nodes' keys, under read leases.
     pub(crate) local_reads: Counter,
     /// Keys that expired.
-    pub expired: Counter,
+    pub(crate) expired: Counter,
     /// Expired keys that housekeeping found.
-    pub expired_unasked: Counter,
+    pub(crate) expired_unasked: Counter,
     /// Fields of hashes that expired.
-    pub expired_fields: Counter,
+    pub(crate) expired_fields: Counter,
     /// Keys evicted.
-    pub evicted: Counter,
+    pub(crate) evicted: Counter,
     /// Error replies.
-    pub errors: Counter,
+    pub(crate) errors: Counter,
     /// Those that [refuse a write](errors::refuses_write).
     pub(crate) refused_writes: Counter,
     /// How long clients have waited, by [`Service`].
     pub(crate) requests: [RequestTimes; Service::ALL.len()],
     /// Connections closed because all together used too much memory.
-    pub evicted_clients: Counter,
+    pub(crate) evicted_clients: Counter,
     /// Scripts dropped to make room for others.
-    pub evicted_scripts: Counter,
+    pub(crate) evicted_scripts: Counter,
     /// Connections closed because their requests were too large.
-    pub input_limit_disconnections: Counter,
+    pub(crate) input_limit_disconnections: Counter,
     /// Connections closed because they were idle for too long.
-    pub idle_disconnections: Counter,
+    pub(crate) idle_disconnections: Counter,
     /// Connections closed because they did not read their replies.
-    pub output_limit_disconnections: Counter,
+    pub(crate) output_limit_disconnections: Counter,
     /// Reads from sockets.
-    pub reads: Counter,
+    pub(crate) reads: Counter,
     /// Writes to sockets.
-    pub writes: Counter,
+    pub(crate) writes: Counter,
     /// Counters of memcached requests.
-    pub memcache: Counts,
+    pub(crate) memcache: Counts,
     /// Counters of warm mode.
     pub(crate) warm: super::warm::WarmStats,
     /// Commands that ran.
-    pub ran: Counter,
+    pub(crate) ran: Counter,
     /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
     pub(crate) reported: Counter,
     /// Steps of requests that run in slices.
     pub(crate) steps: Counter,
     /// How the worker's thread spends its time.
-    pub rounds: Rounds,
+    pub(crate) rounds: Rounds,
     /// Changes to keys since the start: unlike the others, this counter is never reset.
-    pub changes: Counter,
+    pub(crate) changes: Counter,
     /// Counters by database, once any cache is used.
     caches: OnceLock<Box<[CacheStats]>>,
 }
 
 /// A worker's event-loop cycles: in each it waits until there is work, and does all of it.
 #[derive(Default)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     /// The number of cycles.
-    pub count: Counter,
+    pub(crate) count: Counter,
     /// The total time of all cycles without waiting, in ns.
-    pub nanos: Counter,
+    pub(crate) nanos: Counter,
     /// The time spent on housekeeping, in ns.
-    pub housekeeping_nanos: Counter,
+    pub(crate) housekeeping_nanos: Counter,
     /// The longest cycle, in ns.
-    pub longest_nanos: Counter,
+    pub(crate) longest_nanos: Counter,
     /// The most commands run in one cycle.
-    pub most_commands: Counter,
+    pub(crate) most_commands: Counter,
     /// When the current cycle began, and the number of requests processed before it.
     began: Mutex<Option<(Instant, u64)>>,
 }
@@ -201,7 +201,7 @@ impl WorkerStats {
 
     /// Counts `calls` calls of the command numbered `row`, which took `nanos` ns in total.
     #[inline]
-    pub fn note_calls(&self, row: usize, calls: u64, nanos: u64) {
+    pub(crate) fn note_calls(&self, row: usize, calls: u64, nanos: u64) {
         let counts = &self.commands[row];
         counts.calls.add(calls);
         counts.nanos.add(nanos);
@@ -209,17 +209,17 @@ impl WorkerStats {
     }
 
     /// The number of requests this worker has run.
-    pub fn processed(&self) -> u64 {
+    pub(crate) fn processed(&self) -> u64 {
         self.ran.get() + self.memcache.of(Count::Requests).get()
     }
 
     /// Begins a cycle: the worker has something to do.
-    pub fn begin_round(&self, now: Instant) {
+    pub(crate) fn begin_round(&self, now: Instant) {
         *self.rounds.began.lock() = Some((now, self.processed()));
     }
 
     /// Ends the cycle: the worker has nothing more to do.
-    pub fn end_round(&self, now: Instant) {
+    pub(crate) fn end_round(&self, now: Instant) {
         let rounds = &self.rounds;
         let Some((began, processed)) = rounds.began.lock().take() else { return };
         let nanos = now.saturating_duration_since(began).as_nanos() as u64;
@@ -236,7 +236,7 @@ pub(crate) const EMBEDDED_SETS: usize = 64;
 type LazySet = OnceLock<Box<CachePadded<WorkerStats>>>;
 
 /// The counters of all workers.
-pub struct Stats {
+pub(crate) struct Stats {
     workers: Box<[CachePadded<WorkerStats>]>,
     /// Those of the program that embeds the node, for the requests that it runs on its own threads.
     /// A server has none, so its sums need not look at each.
@@ -248,7 +248,7 @@ pub struct Stats {
 impl Stats {
     /// Creates counters of `commands` commands, for `workers` workers and, in the last set, for all other
     /// threads.
-    pub fn new(workers: usize, commands: usize) -> Stats {
+    pub(crate) fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|worker| Stats::set(worker, commands)).collect();
         Stats { workers, embedded: OnceLock::new(), of_gateways: OnceLock::new() }
     }
@@ -277,7 +277,7 @@ impl Stats {
     }
 
     /// The counters of each worker.
-    pub fn workers(&self) -> impl Iterator<Item = &WorkerStats> {
+    pub(crate) fn workers(&self) -> impl Iterator<Item = &WorkerStats> {
         let further = self.embedded.get().into_iter().flatten().chain([&self.of_gateways]);
         self.workers.iter().chain(further.filter_map(|set| set.get().map(Box::as_ref))).map(|set| &**set)
     }
@@ -288,12 +288,12 @@ impl Stats {
     }
 
     /// The counters of one worker.
-    pub fn worker(&self, index: usize) -> &WorkerStats {
+    pub(crate) fn worker(&self, index: usize) -> &WorkerStats {
         &self.workers[index]
     }
 
     /// The number of commands and requests run by all workers.
-    pub fn commands_processed(&self) -> u64 {
+    pub(crate) fn commands_processed(&self) -> u64 {
         self.workers().map(|worker| worker.processed()).sum()
     }
 
@@ -303,7 +303,7 @@ impl Stats {
     }
 
     /// Resets all counters to 0. One that its worker changes at the same moment may keep its old value.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         for worker in self.workers() {
             for command in &worker.commands {
                 for counter in [&command.calls, &command.nanos, &command.rejected, &command.failed] {
@@ -359,17 +359,17 @@ impl Stats {
     }
 
     /// Resets the counters of memcached requests to 0.
-    pub fn reset_memcache(&self) {
+    pub(crate) fn reset_memcache(&self) {
         self.workers().for_each(|worker| worker.memcache.reset());
     }
 
     /// The greatest value of a counter among all workers.
-    pub fn greatest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+    pub(crate) fn greatest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers().map(|worker| counter(worker).get()).max().unwrap_or(0)
     }
 
     /// The sum of a counter over all workers.
-    pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+    pub(crate) fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers().map(|worker| counter(worker).get()).sum()
     }
 }

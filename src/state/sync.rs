@@ -1,9 +1,9 @@
 //! Locks and signals between threads and tasks.
 
 pub(crate) mod elsewhere;
-pub mod event_count;
-pub mod lock;
-pub mod mailbox;
+pub(crate) mod event_count;
+pub(crate) mod lock;
+pub(crate) mod mailbox;
 pub(crate) mod queue;
 pub(crate) mod read_mostly;
 pub(crate) mod turns;

@@ -26,12 +26,12 @@ static MOVED_NS: AtomicI64 = AtomicI64::new(0);
 static CHANGES: AtomicU64 = AtomicU64::new(0);
 
 /// Unix time in ms.
-pub fn unix_ms() -> i64 {
+pub(crate) fn unix_ms() -> i64 {
     unix_ns() / 1_000_000
 }
 
 /// Unix time in ns, shifted by [`move_time`].
-pub fn unix_ns() -> i64 {
+pub(crate) fn unix_ns() -> i64 {
     let now_ns = match BASE_NS.load(Ordering::Relaxed) {
         NO_BASE => system_ns(),
         base_ns => base_ns.saturating_add_unsigned(uptime_ns()),
@@ -52,12 +52,12 @@ pub(crate) fn uptime_s(now_ms: i64, elapsed: Duration) -> i64 {
 
 /// How far the clock is shifted, in ns.
 #[inline]
-pub fn moved_ns() -> i64 {
+pub(crate) fn moved_ns() -> i64 {
     MOVED_NS.load(Ordering::Relaxed)
 }
 
 /// Shifts the process's clock, forward or back, for tests.
-pub fn move_time(seconds: i64) {
+pub(crate) fn move_time(seconds: i64) {
     MOVED_NS.fetch_add(seconds.saturating_mul(1_000_000_000), Ordering::Relaxed);
     CHANGES.fetch_add(1, Ordering::Release);
 }

@@ -11,7 +11,7 @@ mod ledger;
 mod locks;
 mod messages;
 mod order;
-pub mod queue;
+pub(crate) mod queue;
 pub(crate) mod regions;
 mod step;
 mod stored;
@@ -21,21 +21,21 @@ mod vote;
 mod waits;
 mod wire;
 
-pub use ledger::Ledger;
+pub(crate) use ledger::Ledger;
 pub(crate) use ledger::{Claim, Clash, Decision, Prepared, Stage, Terms};
-pub use locks::Locks;
+pub(crate) use locks::Locks;
 pub(crate) use locks::{KeyLocks, Mode, Use, fingerprint};
-pub use messages::{
-    Answer, Ask, CopiedKeys, Event, PartitionChange, Requests, Seen, Values, Wanted, WatchedKey,
-};
+pub use messages::{Answer, Ask, Seen, Values};
+pub(crate) use messages::{CopiedKeys, Event, PartitionChange, Requests, Wanted, WatchedKey};
 pub use order::Place;
 pub(crate) use order::Sequencer;
-pub use step::{Call, Caller, Delegation, End, Expect, Output, Patience, Step, Stepped, Work};
+pub use step::{Call, End, Step, Stepped, Work};
+pub(crate) use step::{Caller, Delegation, Expect, Output, Patience};
 pub(crate) use stored::StoredChange;
 pub(crate) use vote::{Announcement, Share, Vote};
 pub use vote::{Ballot, Record, Status};
 pub(crate) use waits::{Awaited, Question};
-pub use waits::{Queued, Queueing, WaitId};
+pub(crate) use waits::{Queued, Queueing, WaitId};
 pub(crate) use wire::encode;
 pub(super) use wire::encoded_len;
 
@@ -45,7 +45,7 @@ pub struct TransactionId {
     /// The coordinator.
     pub node: NodeId,
     /// A number from the same sequence as those of forwarded requests: see `state/cluster/awaited.rs`.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 impl TransactionId {

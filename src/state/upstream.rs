@@ -33,35 +33,35 @@ const RENEWAL_INTERVAL_MS: i64 = 250;
 #[derive(Default)]
 pub(crate) struct ServerStats {
     /// Requests that it has answered.
-    pub answered: AtomicU64,
+    pub(crate) answered: AtomicU64,
     /// Requests that it has not answered, or that could not be sent.
-    pub failed: AtomicU64,
+    pub(crate) failed: AtomicU64,
     /// How long its answers have taken lately, in µs.
-    pub latency_us: AtomicU64,
+    pub(crate) latency_us: AtomicU64,
     /// Connections that have been opened.
-    pub connects: AtomicU64,
+    pub(crate) connects: AtomicU64,
     /// Whether the last request has failed.
-    pub is_failing: AtomicBool,
+    pub(crate) is_failing: AtomicBool,
     /// When a failure was last logged, as Unix time in ms.
-    pub logged_ms: AtomicI64,
+    pub(crate) logged_ms: AtomicI64,
     /// When `is_failing` was last set.
-    pub failing_since_ms: AtomicI64,
+    pub(crate) failing_since_ms: AtomicI64,
     /// Whether it gets no requests until it has passed a check, and why.
     is_down: AtomicBool,
-    pub why_down: Mutex<String>,
+    pub(crate) why_down: Mutex<String>,
     /// Whether it is being checked because one client's connection has failed.
-    pub is_suspected: AtomicBool,
+    pub(crate) is_suspected: AtomicBool,
     /// Whether it is no longer the Sentinels' primary or a member of its cluster, so that its state is unknown.
-    pub is_retired: AtomicBool,
+    pub(crate) is_retired: AtomicBool,
     /// [`Upstream::health_changes`].
     health_changes: Arc<AtomicU64>,
     /// How often its connections had to be replaced, and when last.
-    pub renewals: AtomicU64,
+    pub(crate) renewals: AtomicU64,
     renewed_ms: AtomicI64,
     /// The addresses of its host name, when they are looked up next, and how often one has gone.
-    pub addresses: Mutex<Addresses>,
-    pub next_lookup_ms: AtomicI64,
-    pub moves: AtomicU64,
+    pub(crate) addresses: Mutex<Addresses>,
+    pub(crate) next_lookup_ms: AtomicI64,
+    pub(crate) moves: AtomicU64,
 }
 
 impl ServerStats {
@@ -115,15 +115,15 @@ type Survey = (Arc<Description>, i64);
 
 /// The servers of one or more databases.
 pub(crate) struct Upstream {
-    pub settings: Settings,
+    pub(crate) settings: Settings,
     /// By address. Those of a Redis Cluster are added as they become known.
     stats: Mutex<BTreeMap<String, Arc<ServerStats>>>,
     health_changes: Arc<AtomicU64>,
     /// Whether the servers take only commands on keys, as other proxies do, and until when that need not be found out.
     is_limited: AtomicBool,
-    pub probed_until_ms: AtomicI64,
+    pub(crate) probed_until_ms: AtomicI64,
     /// The id of the node of a Redis Cluster at which messages are published and awaited.
-    pub messenger: Mutex<String>,
+    pub(crate) messenger: Mutex<String>,
     /// By [`Subject`].
     descriptions: Mutex<[Option<Survey>; 2]>,
     /// By database. They outlast other settings for the same servers.
@@ -231,7 +231,7 @@ pub(crate) struct Upstreams {
     all: RwLock<Vec<Option<Arc<Upstream>>>>,
     version: EventCount,
     /// The setup for new connections to servers that need TLS.
-    pub tls: RwLock<Option<TlsConnector>>,
+    pub(crate) tls: RwLock<Option<TlsConnector>>,
 }
 
 impl Upstreams {

@@ -105,7 +105,7 @@ pub(crate) struct WriteStops {
     /// A bit for each database whose servers are about to take over.
     switching: u64,
     /// Whether the servers have missed too many writes.
-    pub is_far_behind: bool,
+    pub(crate) is_far_behind: bool,
 }
 
 impl WriteStops {
@@ -140,13 +140,13 @@ impl Drop for Job {
 /// The counters of warm mode. Workers count the first two, and the thread that carries out the jobs the others.
 #[derive(Default)]
 pub(crate) struct WarmStats {
-    pub reads: Counter,
-    pub hits: Counter,
-    pub misses: Counter,
-    pub fetch_errors: Counter,
-    pub removals: Counter,
-    pub copies: Counter,
-    pub unfit: Counter,
+    pub(crate) reads: Counter,
+    pub(crate) hits: Counter,
+    pub(crate) misses: Counter,
+    pub(crate) fetch_errors: Counter,
+    pub(crate) removals: Counter,
+    pub(crate) copies: Counter,
+    pub(crate) unfit: Counter,
 }
 
 impl WarmStats {
@@ -168,30 +168,30 @@ impl WarmStats {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Figures {
     /// Look-ups of keys in warm databases.
-    pub reads: u64,
+    pub(crate) reads: u64,
     /// Look-ups that got their value from upstream.
-    pub hits: u64,
-    pub misses: u64,
-    pub fetch_errors: u64,
-    pub removals: u64,
-    pub copies: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) fetch_errors: u64,
+    pub(crate) removals: u64,
+    pub(crate) copies: u64,
     /// Writes that upstream could not hold.
-    pub unfit: u64,
-    pub removals_pending: u64,
-    pub servers_abandoned: u64,
-    pub read_share: f64,
-    pub recent_read_share: f64,
+    pub(crate) unfit: u64,
+    pub(crate) removals_pending: u64,
+    pub(crate) servers_abandoned: u64,
+    pub(crate) read_share: f64,
+    pub(crate) recent_read_share: f64,
 }
 
 /// A node's jobs and figures.
 #[derive(Default)]
 pub(crate) struct Warm {
-    pub plans: plan::Plans,
-    pub transactions: TransactionWaits,
+    pub(crate) plans: plan::Plans,
+    pub(crate) transactions: TransactionWaits,
     /// Increased to ask for a round of maintenance. It stays 0 on a node that has never used warm mode.
-    pub woken: EventCount,
+    pub(crate) woken: EventCount,
     /// The partitions with keys from a snapshot that have to be checked against upstream.
-    pub unchecked: Mailbox<u8>,
+    pub(crate) unchecked: Mailbox<u8>,
     /// The partitions that may have write-backs to begin or to finish.
     due: Mutex<PartitionSet>,
     became_due: EventCount,

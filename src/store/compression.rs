@@ -51,7 +51,7 @@ pub struct Compressed<'a> {
 
 impl Compressed<'_> {
     /// The length of the plain string.
-    pub fn plain_len(self) -> usize {
+    pub(crate) fn plain_len(self) -> usize {
         u32::from_le_bytes([self.bytes[0], self.bytes[1], self.bytes[2], 0]) as usize
     }
 

@@ -53,7 +53,7 @@ pub enum Previous {
 }
 
 /// Something that expired.
-pub enum Gone {
+pub(crate) enum Gone {
     /// An entire entry.
     Entry(Entry),
     /// Fields of a hash.
@@ -139,24 +139,24 @@ impl Removals {
 
 impl Db {
     /// Number of entries, including expired ones that have not been removed yet.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
     /// Whether the database has no entries.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
     /// A number that changes with every removal of a key with hash `h`, from now on.
-    pub fn count_removals(&mut self, h: u32) -> u32 {
+    pub(crate) fn count_removals(&mut self, h: u32) -> u32 {
         // Another database in the same place, for example after FLUSHDB, must have other numbers.
         let new = || Box::new(Removals { counters: [fastrand::u32(..); REMOVAL_COUNTERS], deferred: None });
         self.removals.get_or_insert_with(new).counters[h as usize % REMOVAL_COUNTERS]
     }
 
     /// The number that [`Db::count_removals`] would return; `None` if nothing was counted so far.
-    pub fn removals(&self, h: u32) -> Option<u32> {
+    pub(crate) fn removals(&self, h: u32) -> Option<u32> {
         self.removals.as_ref().map(|removals| removals.counters[h as usize % REMOVAL_COUNTERS])
     }
 
@@ -180,30 +180,30 @@ impl Db {
     }
 
     /// Number of entries with an expiry.
-    pub fn volatile_len(&self) -> usize {
+    pub(crate) fn volatile_len(&self) -> usize {
         self.volatile
     }
 
     /// Number of hashes with an expiring field.
-    pub fn fielded_len(&self) -> usize {
+    pub(crate) fn fielded_len(&self) -> usize {
         self.fielded
     }
 
     /// Consumes the database and returns its entries.
-    pub fn into_entries(mut self) -> impl Iterator<Item = Entry> {
+    pub(crate) fn into_entries(mut self) -> impl Iterator<Item = Entry> {
         self.leave_to_snapshot();
         self.table.drain()
     }
 
     /// Estimated size of the entries in bytes, extrapolated from a sample.
-    pub fn about_memory_bytes(&self) -> usize {
+    pub(crate) fn about_memory_bytes(&self) -> usize {
         let some = self.table.random_run(&mut fastrand::Rng::with_seed(1), 16);
         let bytes: usize = some.iter().map(|entry| entry.memory_bytes()).sum();
         bytes * self.len() / some.len().max(1)
     }
 
     /// Frees memory of the table and the wheel if they are no longer needed.
-    pub fn release_unused(&mut self) {
+    pub(crate) fn release_unused(&mut self) {
         if self.volatile == 0 && self.fielded == 0 && self.unfinished.is_empty() {
             self.wheel = Wheel::default();
             self.pruning = None;
@@ -214,7 +214,7 @@ impl Db {
     }
 
     /// Whether [`Db::expire_due`] may have something to do, now or later.
-    pub fn awaits_expiry(&self) -> bool {
+    pub(crate) fn awaits_expiry(&self) -> bool {
         self.remains.is_some()
             || self.expiry_records() > 0
             || !self.unfinished.is_empty()
@@ -223,7 +223,7 @@ impl Db {
 
     /// The entry of `key`, whose hash is `h`. It may have expired.
     #[inline]
-    pub fn find(&self, h: u32, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn find(&self, h: u32, key: &[u8]) -> Option<&Entry> {
         self.table.find_hashed(h, key)
     }
 
@@ -234,13 +234,13 @@ impl Db {
 
     /// Prefetches the part of the table that [`Db::prefetch`] reads.
     #[inline]
-    pub fn prefetch_table(&self, h: u32) {
+    pub(crate) fn prefetch_table(&self, h: u32) {
         self.table.prefetch(h);
     }
 
     /// Prefetches the entry that probably has the hash `h` and returns its position.
     #[inline(always)]
-    pub fn prefetch(&self, h: u32) -> Place {
+    pub(crate) fn prefetch(&self, h: u32) -> Place {
         let place = self.table.likely(h);
         if let Some(entry) = self.table.at(place) {
             entry.prefetch();
@@ -250,19 +250,19 @@ impl Db {
 
     /// The position of the entry of `key`, which was recently `seen` there; see [`Table::locate_near`].
     #[inline(always)]
-    pub fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
+    pub(crate) fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
         self.table.locate_near(h, key, seen)
     }
 
     /// The entry at `place`.
     #[inline]
-    pub fn at(&self, place: Place) -> Option<&Entry> {
+    pub(crate) fn at(&self, place: Place) -> Option<&Entry> {
         self.table.at(place)
     }
 
     /// The entry at `place`, mutable. A change of its value must follow [`Db::before_change`].
     #[inline]
-    pub fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
+    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
         self.lend(place);
         self.table.at_mut(place)
     }
@@ -275,7 +275,7 @@ impl Db {
 
     /// The entry of `key`, mutable, to change its value. Its expiry cannot be changed this way.
     #[inline]
-    pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
+    pub(crate) fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
         self.before_change(h, key);
         self.lend_key(h, key);
         self.table.find_hashed_mut(h, key)
@@ -283,7 +283,7 @@ impl Db {
 
     /// Stores a value under `key`. `clock` computes the new access history from that of the previous value.
     #[inline]
-    pub fn put(
+    pub(crate) fn put(
         &mut self,
         h: u32,
         key: &[u8],
@@ -354,7 +354,7 @@ impl Db {
     }
 
     /// Inserts an existing entry under its own key and returns the entry it replaced.
-    pub fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
+    pub(crate) fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
         self.versioned |= entry.cas() != 0;
         let (h, expires_at, fields) = (hash(entry.key()), entry.expires_at(), entry.field_expiry());
         self.before_change(h, entry.key());
@@ -375,7 +375,7 @@ impl Db {
     }
 
     /// Removes and returns the entry of `key`.
-    pub fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
         self.preserve(h);
         self.take_back();
         let entry = self.table.remove_hashed(h, key)?;
@@ -384,7 +384,7 @@ impl Db {
     }
 
     /// Removes and returns the first entry with key hash `h` that `test` accepts.
-    pub fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
+    pub(crate) fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
         if self.is_encoding() && self.table.with_hash(h).any(&mut test) {
             self.preserve(h);
         }
@@ -395,7 +395,7 @@ impl Db {
     }
 
     /// Sets the metadata of the value of `key`; returns false if the key does not exist.
-    pub fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
+    pub(crate) fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
         self.preserve_all_but_value(h);
         self.lend_key(h, key);
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
@@ -418,7 +418,7 @@ impl Db {
 
     /// Records that the value of `key` was modified in place, which clears its CAS version.
     #[inline]
-    pub fn changed(&mut self, h: u32, key: &[u8]) {
+    pub(crate) fn changed(&mut self, h: u32, key: &[u8]) {
         if self.versioned
             && let Some(entry) = self.find_mut(h, key)
         {
@@ -429,7 +429,7 @@ impl Db {
     /// Removes due entries and fields, checking about `limit` records, and passes each to `gone`.
     ///
     /// Returns whether there is more to do.
-    pub fn expire_due(&mut self, now_ms: i64, limit: usize, gone: impl FnMut(Gone)) -> bool {
+    pub(crate) fn expire_due(&mut self, now_ms: i64, limit: usize, gone: impl FnMut(Gone)) -> bool {
         self.expire_due_except(now_ms, limit, None, gone)
     }
 
@@ -499,7 +499,7 @@ impl Db {
 
     /// Removes up to `limit` due fields of the hash at `key`, or the entire hash if all fields are due.
     /// Returns `None` if no field is due.
-    pub fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
+    pub(crate) fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
         self.before_change(h, key);
         self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key)?;
@@ -521,7 +521,7 @@ impl Db {
     }
 
     /// Updates the index after the earliest field expiry of a key with hash `h` has changed.
-    pub fn index_fields(&mut self, h: u32, before: Option<i64>, after: Option<i64>, now_ms: i64) {
+    pub(crate) fn index_fields(&mut self, h: u32, before: Option<i64>, after: Option<i64>, now_ms: i64) {
         if before == after {
             return;
         }
@@ -530,17 +530,17 @@ impl Db {
     }
 
     /// A uniformly random entry.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<&Entry> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<&Entry> {
         self.table.random(rng)
     }
 
     /// Visits entries starting at `cursor`; see [`Table::scan`].
-    pub fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&Entry)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&Entry)) -> u64 {
         self.table.scan(cursor, count, visit)
     }
 
     /// Visits entries starting at `cursor` until `visit` returns true; see [`Table::scan_until`].
-    pub fn scan_until(&self, cursor: u64, visit: impl FnMut(&Entry) -> bool) -> u64 {
+    pub(crate) fn scan_until(&self, cursor: u64, visit: impl FnMut(&Entry) -> bool) -> u64 {
         self.table.scan_until(cursor, visit)
     }
 
@@ -550,7 +550,7 @@ impl Db {
     }
 
     /// Bytes allocated for the table and the indexes, without the entries.
-    pub fn table_bytes(&self) -> usize {
+    pub(crate) fn table_bytes(&self) -> usize {
         self.table.allocated_bytes()
             + self.expiry_records() * 4
             + self.index_bytes()
@@ -559,17 +559,17 @@ impl Db {
     }
 
     /// Number of entries the table has capacity for.
-    pub fn places(&self) -> usize {
+    pub(crate) fn places(&self) -> usize {
         self.table.places()
     }
 
     /// Number of expiry records, including stale ones.
-    pub fn expiry_records(&self) -> usize {
+    pub(crate) fn expiry_records(&self) -> usize {
         self.wheel.records() + self.pruning.as_ref().map_or(0, |pruning| pruning.old.records())
     }
 
     /// The CAS version of the value of `key`. A value without one gets the version returned by `next`.
-    pub fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
+    pub(crate) fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
         self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key).filter(|entry| !entry.is_placeholder())?;
         if entry.cas() == 0 {
@@ -626,7 +626,7 @@ impl Db {
     /// A key may have several records, and a record does not tell whether it is still needed. So this
     /// function builds a new wheel from the entries and drops the old one. Entries without an expiry may be
     /// far more numerous: they are walked only if the number of records justifies it.
-    pub fn prune(&mut self, now_ms: i64) -> bool {
+    pub(crate) fn prune(&mut self, now_ms: i64) -> bool {
         let living = self.volatile + self.fielded;
         let Some(pruning) = &mut self.pruning else {
             let borne = if living == 0 { 0 } else { living * 2 + self.table.len() / 4 + FEW_STALE };

@@ -26,20 +26,20 @@ pub(crate) type IsSparse = unsafe fn(*const u8) -> bool;
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Moves {
     /// Allocations that were moved, and those that were left.
-    pub hits: u64,
-    pub misses: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
     /// Keys of which something was moved, and the others.
-    pub key_hits: u64,
-    pub key_misses: u64,
+    pub(crate) key_hits: u64,
+    pub(crate) key_misses: u64,
     /// The size of what was moved.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// Moves allocations, and limits the work of a step.
 pub(crate) struct Mover {
     is_sparse: IsSparse,
     work: usize,
-    pub moves: Moves,
+    pub(crate) moves: Moves,
 }
 
 /// How far the visit of a value has come: the number of one of its parts, and a cursor in that.

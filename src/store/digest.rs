@@ -14,23 +14,23 @@ use sha1::{Digest as _, Sha1};
 
 /// A 160-bit digest.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Digest([u8; 20]);
+pub(crate) struct Digest([u8; 20]);
 
 impl Digest {
     /// The digest of an entry's value, its type, and whether it expires.
-    pub fn of_value(entry: &Entry) -> Digest {
+    pub(crate) fn of_value(entry: &Entry) -> Digest {
         let mut digest = Digest::default();
         digest.mix_value(entry);
         digest
     }
 
     /// Adds the number of a database.
-    pub fn mix_db(&mut self, db: usize) {
+    pub(crate) fn mix_db(&mut self, db: usize) {
         self.mix(&(db as u32).to_be_bytes());
     }
 
     /// Adds an entry, including its key. The order of entries does not matter.
-    pub fn join_entry(&mut self, entry: &Entry) {
+    pub(crate) fn join_entry(&mut self, entry: &Entry) {
         let mut digest = Digest::default();
         digest.mix(entry.key());
         digest.mix_value(entry);
@@ -38,7 +38,7 @@ impl Digest {
     }
 
     /// Combines this digest with that of other entries.
-    pub fn add(&mut self, other: Digest) {
+    pub(crate) fn add(&mut self, other: Digest) {
         self.0.iter_mut().zip(other.0).for_each(|(byte, other)| *byte ^= other);
     }
 

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 /// Strings up to this length are stored inline in the entry. Longer ones are shared, so that replies need not
 /// copy them.
-pub const INLINE_MAX: usize = 4096;
+pub(crate) const INLINE_MAX: usize = 4096;
 
 /// Strings up to this length have the encoding `embstr`, as in Redis.
 pub(crate) const EMBSTR_MAX: usize = 44;
@@ -59,7 +59,7 @@ const DEFAULT_LIFETIME_MARK: u8 = 1;
 /// Marks that memcached's meta commands keep on a value. A new value has none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Mark {
+pub(crate) enum Mark {
     /// The value has been read.
     Fetched = 32,
     /// The value is stale; it is served until a new one is stored.
@@ -70,16 +70,16 @@ pub enum Mark {
 
 /// A set of [`Mark`]s, and whether the key has the default lifetime of its cache.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Marks(u8);
+pub(crate) struct Marks(u8);
 
 impl Marks {
     /// The marks as a bit set.
-    pub fn bits(self) -> u8 {
+    pub(crate) fn bits(self) -> u8 {
         self.0
     }
 
     /// Converts the result of [`Marks::bits`] back; other bits are ignored.
-    pub fn from_bits(bits: u8) -> Marks {
+    pub(crate) fn from_bits(bits: u8) -> Marks {
         Marks(bits & (MARKS | DEFAULT_LIFETIME_MARK))
     }
 
@@ -132,7 +132,7 @@ pub enum Payload<'a> {
 impl<'a> Payload<'a> {
     /// The payload for a string written by a client: an integer, inline or shared.
     #[inline]
-    pub fn string(bytes: &'a [u8]) -> Self {
+    pub(crate) fn string(bytes: &'a [u8]) -> Self {
         if let Some(n) = integer(bytes) {
             return Payload::Int(n);
         }
@@ -141,7 +141,7 @@ impl<'a> Payload<'a> {
 
     /// The payload for a string that must not be stored as an integer.
     #[inline]
-    pub fn text(bytes: &'a [u8]) -> Self {
+    pub(crate) fn text(bytes: &'a [u8]) -> Self {
         if bytes.len() <= INLINE_MAX {
             Payload::Inline(bytes)
         } else {
@@ -162,11 +162,11 @@ fn integer(bytes: &[u8]) -> Option<i64> {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Extras {
     /// Unix time in ms at which the entry expires.
-    pub expires_at: Option<i64>,
+    pub(crate) expires_at: Option<i64>,
     /// The client flags that a memcached client stored with the value; 0 takes no space.
-    pub client_flags: u32,
+    pub(crate) client_flags: u32,
     /// The CAS version of the value; 0 until a client asks for it.
-    pub cas: u64,
+    pub(crate) cas: u64,
 }
 
 /// A borrowed view of an entry's value.
@@ -268,7 +268,7 @@ impl Header {
 
 impl Entry {
     /// An entry for `key` (shorter than 4 GiB) holding `payload`.
-    pub fn new(key: &[u8], payload: Payload<'_>, extras: Extras) -> Self {
+    pub(crate) fn new(key: &[u8], payload: Payload<'_>, extras: Extras) -> Self {
         Self::allocate(key, payload, extras, 0)
     }
 
@@ -300,7 +300,7 @@ impl Entry {
     }
 
     /// Replaces the value, in the same allocation if the new layout allows it. Tags and lock stay.
-    pub fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
+    pub(crate) fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
         let stays_default = extras.expires_at.is_some() && self.keeps_default_lifetime(extras);
         let old = *self.header();
         let mut header = Self::shape(self.key(), &payload, extras, old.is_attached());
@@ -423,7 +423,7 @@ impl Entry {
 
     /// The object, mutable; `None` for a string.
     #[inline]
-    pub fn object_mut(&mut self) -> Option<&mut Object> {
+    pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
         let header = *self.header();
         // SAFETY: the tag says that an object lies there.
         (header.tag == Tag::Object).then(|| unsafe { &mut *self.at_mut(header.object_at(self.key().len())) })
@@ -431,7 +431,7 @@ impl Entry {
 
     /// The bytes of a long string, mutable, with capacity for `more`. Copies them first if a reply still
     /// refers to them. A compressed string becomes plain.
-    pub fn shared_mut(&mut self, more: usize) -> Option<&mut Vec<u8>> {
+    pub(crate) fn shared_mut(&mut self, more: usize) -> Option<&mut Vec<u8>> {
         self.decompress();
         let header = *self.header();
         if header.tag != Tag::Shared {
@@ -445,7 +445,7 @@ impl Entry {
     }
 
     /// The bytes of an inline string, mutable but of fixed length. A compressed string becomes plain.
-    pub fn inline_mut(&mut self) -> Option<&mut [u8]> {
+    pub(crate) fn inline_mut(&mut self) -> Option<&mut [u8]> {
         self.decompress();
         let header = *self.header();
         let key_len = self.key().len();
@@ -458,7 +458,7 @@ impl Entry {
 
     /// Overwrites the integer of an entry that holds one; otherwise returns false.
     #[inline]
-    pub fn set_int(&mut self, n: i64) -> bool {
+    pub(crate) fn set_int(&mut self, n: i64) -> bool {
         let header = *self.header();
         if header.tag == Tag::Int {
             // SAFETY: the tag says that an integer lies there.
@@ -468,13 +468,13 @@ impl Entry {
     }
 
     /// The metadata of the value.
-    pub fn extras(&self) -> Extras {
+    pub(crate) fn extras(&self) -> Extras {
         Extras { expires_at: self.expires_at(), client_flags: self.client_flags(), cas: self.cas() }
     }
 
     /// Unix time in ms at which the entry expires.
     #[inline]
-    pub fn expires_at(&self) -> Option<i64> {
+    pub(crate) fn expires_at(&self) -> Option<i64> {
         let word = self.expiry_word()?;
         Some(if word < EARLIEST_MS { word - DEFAULT_LIFETIME } else { word })
     }
@@ -507,23 +507,23 @@ impl Entry {
 
     /// Whether the entry has expired at `now_ms`. A locked value has not, and a placeholder has at any time.
     #[inline]
-    pub fn is_expired(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
         self.expires_at().is_some_and(|at_ms| at_ms <= now_ms || self.is_no_key())
             && !self.is_kept_by_lock(now_ms)
     }
 
     /// The earliest Unix time in ms at which a part of the value expires; see [`Object::field_expiry`].
-    pub fn field_expiry(&self) -> Option<i64> {
+    pub(crate) fn field_expiry(&self) -> Option<i64> {
         self.object()?.field_expiry()
     }
 
     /// The earliest Unix time in ms at which the entry or a part of its value expires.
-    pub fn next_expiry(&self) -> Option<i64> {
+    pub(crate) fn next_expiry(&self) -> Option<i64> {
         self.removable_at().into_iter().chain(self.field_expiry()).min()
     }
 
     /// The client flags stored by a memcached client.
-    pub fn client_flags(&self) -> u32 {
+    pub(crate) fn client_flags(&self) -> u32 {
         let header = self.header();
         if header.flags & CLIENT_FLAGS == 0 {
             return 0;
@@ -533,7 +533,7 @@ impl Entry {
     }
 
     /// The CAS version of the value; 0 if no client has asked for it.
-    pub fn cas(&self) -> u64 {
+    pub(crate) fn cas(&self) -> u64 {
         let header = self.header();
         // SAFETY: the flag says that the number lies there.
         if header.flags & CAS == 0 { 0 } else { unsafe { self.at::<u64>(header.cas_at()).read() } }
@@ -604,40 +604,40 @@ impl Entry {
     }
 
     /// Consumes the entry and returns its object; `None` for a string.
-    pub fn into_object(mut self) -> Option<Object> {
+    pub(crate) fn into_object(mut self) -> Option<Object> {
         (self.header().tag == Tag::Object).then(|| self.take_object())
     }
 
     /// Whether the value has this mark.
     #[inline]
-    pub fn is_marked(&self, mark: Mark) -> bool {
+    pub(crate) fn is_marked(&self, mark: Mark) -> bool {
         self.header().flags & mark as u8 != 0
     }
 
     /// Sets or clears a mark.
     #[inline]
-    pub fn mark(&mut self, mark: Mark, on: bool) {
+    pub(crate) fn mark(&mut self, mark: Mark, on: bool) {
         if self.is_marked(mark) != on {
             self.header_mut().flags ^= mark as u8;
         }
     }
 
     /// All marks of the value.
-    pub fn marks(&self) -> Marks {
+    pub(crate) fn marks(&self) -> Marks {
         Marks(
             self.header().flags & MARKS | if self.has_default_lifetime() { DEFAULT_LIFETIME_MARK } else { 0 },
         )
     }
 
     /// Replaces all marks.
-    pub fn set_marks(&mut self, marks: Marks) {
+    pub(crate) fn set_marks(&mut self, marks: Marks) {
         let header = self.header_mut();
         header.flags = header.flags & !MARKS | marks.0 & MARKS;
         self.set_default_lifetime(marks.0 & DEFAULT_LIFETIME_MARK != 0);
     }
 
     /// Marks a string as modified in place, which makes its encoding `raw`.
-    pub fn set_raw(&mut self) {
+    pub(crate) fn set_raw(&mut self) {
         // A long string is `raw` anyway, and gets the flag only at its first edit.
         if !self.is_long_string() {
             self.header_mut().flags |= RAW;
@@ -645,7 +645,7 @@ impl Entry {
     }
 
     /// The type name, as in Redis.
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self.value() {
             ValueRef::Object(object) => object.type_name(),
             ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) | ValueRef::Compressed(_) => {
@@ -655,7 +655,7 @@ impl Entry {
     }
 
     /// The encoding name, as in Redis.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match self.value() {
             ValueRef::Int(_) => "int",
             ValueRef::Inline(bytes) if bytes.len() <= EMBSTR_MAX && self.header().flags & RAW == 0 => {
@@ -668,19 +668,19 @@ impl Entry {
 
     /// Prefetches the entry's header: its access history and expiry.
     #[inline]
-    pub fn prefetch_head(&self) {
+    pub(crate) fn prefetch_head(&self) {
         prefetch(self.at(0));
     }
 
     /// Prefetches the entire entry if it is small, otherwise its beginning.
     #[inline]
-    pub fn prefetch(&self) {
+    pub(crate) fn prefetch(&self) {
         self.prefetch_head();
         prefetch(self.at(64));
     }
 
     /// Prefetches the byte at `offset` of a string.
-    pub fn prefetch_byte(&self, offset: usize) {
+    pub(crate) fn prefetch_byte(&self, offset: usize) {
         match self.value() {
             ValueRef::Inline(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
             ValueRef::Shared(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
@@ -690,20 +690,20 @@ impl Entry {
 
     /// The 24 bits of access history that the eviction policy keeps.
     #[inline]
-    pub fn clock(&self) -> u32 {
+    pub(crate) fn clock(&self) -> u32 {
         let [a, b, c] = self.header().clock;
         u32::from_le_bytes([a, b, c, 0])
     }
 
     /// Sets the access history; only the low 24 bits are kept.
     #[inline]
-    pub fn set_clock(&mut self, clock: u32) {
+    pub(crate) fn set_clock(&mut self, clock: u32) {
         let [a, b, c, _] = clock.to_le_bytes();
         self.header_mut().clock = [a, b, c];
     }
 
     /// Copies the entry under another key, with its tags and its lock.
-    pub fn copy_as(&self, key: &[u8]) -> Entry {
+    pub(crate) fn copy_as(&self, key: &[u8]) -> Entry {
         self.copy_with(key, None)
     }
 
@@ -719,7 +719,7 @@ impl Entry {
     }
 
     /// Moves the entry to another key. An object is moved, not copied.
-    pub fn renamed(mut self, key: &[u8]) -> Entry {
+    pub(crate) fn renamed(mut self, key: &[u8]) -> Entry {
         if self.header().tag != Tag::Object {
             return self.copy_as(key);
         }
@@ -732,12 +732,12 @@ impl Entry {
     }
 
     /// Where the entry lies in memory.
-    pub fn address(&self) -> usize {
+    pub(crate) fn address(&self) -> usize {
         self.0.addr().get()
     }
 
     /// Size of the entry's allocation in bytes, without shared strings and the contents of objects.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         if self.is_attached() {
             let (at, len) = self.attached_place();
             return at + len;
@@ -746,7 +746,7 @@ impl Entry {
     }
 
     /// Size in bytes of the entry and everything it owns.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.size()
             + match self.value() {
                 ValueRef::Shared(bytes) => bytes.capacity() + SHARED_BYTES,

@@ -35,7 +35,7 @@ pub(crate) fn given_seed() -> Option<[u64; 4]> {
 
 /// The hash by which a [`Table`](super::table::Table) files `key`.
 #[inline]
-pub fn hash(key: &[u8]) -> u32 {
+pub(crate) fn hash(key: &[u8]) -> u32 {
     SEED.hash(key)
 }
 

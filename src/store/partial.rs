@@ -29,9 +29,9 @@ pub(crate) const NAME_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// How many elements at an end of a list or sorted set. Invariant: at least 1.
-    pub ends: usize,
+    pub(crate) ends: usize,
     /// Members or fields.
-    pub names: BTreeSet<Vec<u8>>,
+    pub(crate) names: BTreeSet<Vec<u8>>,
     pub(crate) extent: Extent,
 }
 
@@ -61,7 +61,7 @@ pub(crate) type Selection = Vec<Range<usize>>;
 
 /// What a command is told about a value of which it has an excerpt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outline {
+pub(crate) struct Outline {
     /// The number of elements of the value.
     pub(crate) len: usize,
     /// About the memory of the value.
@@ -245,7 +245,7 @@ pub(crate) fn count(selection: &[Range<usize>]) -> usize {
 }
 
 /// A value that a pop or move which uses only `part` cannot tell from `object`; `None` if it needs all of that.
-pub fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {
+pub(crate) fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {
     let count = match part.extent {
         Extent::NoEnd => 0,
         Extent::Front | Extent::Back => part.ends,

@@ -32,12 +32,11 @@ use std::borrow::Cow;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub(crate) use self::dump::Dump;
-#[doc(hidden)]
 pub use self::modules::check::check as check_modules;
 pub(crate) use self::modules::{flaw_of_document, is_filter, is_of_module};
-pub use self::read::Reader;
+pub(crate) use self::read::Reader;
 pub(crate) use self::room::Room;
-pub use self::write::Writer;
+pub(crate) use self::write::Writer;
 use super::entry::ValueRef;
 use super::types::Limits;
 use super::types::hash::Hash;
@@ -74,46 +73,46 @@ const LZF: u8 = 0xc3;
 
 /// The type numbers of the format.
 mod kind {
-    pub const STRING: u8 = 0;
-    pub const LIST: u8 = 1;
-    pub const SET: u8 = 2;
-    pub const ZSET: u8 = 3;
-    pub const HASH: u8 = 4;
-    pub const ZSET_BINARY: u8 = 5;
+    pub(crate) const STRING: u8 = 0;
+    pub(crate) const LIST: u8 = 1;
+    pub(crate) const SET: u8 = 2;
+    pub(crate) const ZSET: u8 = 3;
+    pub(crate) const HASH: u8 = 4;
+    pub(crate) const ZSET_BINARY: u8 = 5;
     /// Values of modules, before and since Redis 4.0 was released.
-    pub const MODULE_EARLY: u8 = 6;
-    pub const MODULE: u8 = 7;
-    pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
-    pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
-    pub const LIST_OF_ZIPLISTS: u8 = 14;
-    pub const HASH_PACK: u8 = 16;
-    pub const ZSET_PACK: u8 = 17;
-    pub const STREAM: u8 = 15;
-    pub const LIST_OF_PACKS: u8 = 18;
-    pub const STREAM_2: u8 = 19;
-    pub const SET_PACK: u8 = 20;
-    pub const STREAM_3: u8 = 21;
+    pub(crate) const MODULE_EARLY: u8 = 6;
+    pub(crate) const MODULE: u8 = 7;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_OF_ZIPLISTS: u8 = 14;
+    pub(crate) const HASH_PACK: u8 = 16;
+    pub(crate) const ZSET_PACK: u8 = 17;
+    pub(crate) const STREAM: u8 = 15;
+    pub(crate) const LIST_OF_PACKS: u8 = 18;
+    pub(crate) const STREAM_2: u8 = 19;
+    pub(crate) const SET_PACK: u8 = 20;
+    pub(crate) const STREAM_3: u8 = 21;
     /// Valkey's hash with expiring fields. Redis uses the number for an early form of its own.
-    pub const HASH_EXPIRING: u8 = 22;
+    pub(crate) const HASH_EXPIRING: u8 = 22;
     /// The early form of [`HASH_EXPIRING_PACK_REDIS`], without the earliest expiry.
-    pub const HASH_EXPIRING_PACK_EARLY: u8 = 23;
+    pub(crate) const HASH_EXPIRING_PACK_EARLY: u8 = 23;
     /// Redis's hashes with expiring fields, large and small. Valkey does not have these types.
-    pub const HASH_EXPIRING_REDIS: u8 = 24;
-    pub const HASH_EXPIRING_PACK_REDIS: u8 = 25;
+    pub(crate) const HASH_EXPIRING_REDIS: u8 = 24;
+    pub(crate) const HASH_EXPIRING_PACK_REDIS: u8 = 25;
     /// Like [`STREAM_3`], with idempotent producers at the end.
-    pub const STREAM_4: u8 = 26;
+    pub(crate) const STREAM_4: u8 = 26;
     /// Like [`STREAM_4`], with the entries that have no consumer in each group.
-    pub const STREAM_5: u8 = 27;
+    pub(crate) const STREAM_5: u8 = 27;
     /// The arrays of Redis 8.8, which Shoal lacks.
-    pub const ARRAY: u8 = 28;
+    pub(crate) const ARRAY: u8 = 28;
     /// The template hashes of Redis 8.10, small and large: with their names in a dump, and with a template's id in a file.
-    pub const TEMPLATE_PACK: u8 = 29;
-    pub const TEMPLATE_PACK_BY_ID: u8 = 30;
-    pub const TEMPLATE: u8 = 31;
-    pub const TEMPLATE_BY_ID: u8 = 32;
+    pub(crate) const TEMPLATE_PACK: u8 = 29;
+    pub(crate) const TEMPLATE_PACK_BY_ID: u8 = 30;
+    pub(crate) const TEMPLATE: u8 = 31;
+    pub(crate) const TEMPLATE_BY_ID: u8 = 32;
 }
 
 /// Whether this is the dump of a stream.
@@ -154,7 +153,7 @@ pub enum Value {
 }
 
 /// Serialises a value for DUMP.
-pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
+pub(crate) fn dump(value: ValueRef<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     Dump::of(value).write(value, usize::MAX, &mut out);
     out
@@ -164,9 +163,9 @@ pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Leniency {
     /// Accepts versions newer than the supported ones.
-    pub any_version: bool,
+    pub(crate) any_version: bool,
     /// Accepts any checksum.
-    pub any_checksum: bool,
+    pub(crate) any_checksum: bool,
 }
 
 /// Deserialises a value written by DUMP, of this or another server.
@@ -199,7 +198,7 @@ fn split_footer(payload: &[u8], leniency: Leniency) -> Option<(&[u8], u16)> {
 }
 
 /// Serialises the sources of function libraries for FUNCTION DUMP.
-pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut writer = Writer::new(&mut out, true);
     for source in sources {
@@ -211,13 +210,8 @@ pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     out
 }
 
-/// Deserialises the result of FUNCTION DUMP, of this or another server.
-pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    restore_libraries_within(payload, &Room::unlimited())
-}
-
-/// [`restore_libraries`], which also fails if the sources exceed `room`.
-pub(crate) fn restore_libraries_within(payload: &[u8], room: &Room) -> Result<Vec<Vec<u8>>, RestoreError> {
+/// Deserialises the result of FUNCTION DUMP, of this or another server. Fails if the sources exceed `room`.
+pub(crate) fn restore_libraries(payload: &[u8], room: &Room) -> Result<Vec<Vec<u8>>, RestoreError> {
     let (body, _) = split_footer(payload, Leniency::default()).ok_or(RestoreError::Footer)?;
     let mut reader = Reader::within(body, room);
     let mut sources: Vec<Vec<u8>> = Vec::new();
@@ -254,7 +248,7 @@ pub fn append_value(value: ValueRef<'_>, compress: bool, out: &mut Vec<u8>) {
 }
 
 /// Reads one value written by [`append_value`] and leaves the input after it.
-pub fn take_value(reader: &mut Reader<'_>, limits: &Limits) -> Option<Value> {
+pub(crate) fn take_value(reader: &mut Reader<'_>, limits: &Limits) -> Option<Value> {
     read_value(reader, VALKEY_VERSION, limits)
 }
 

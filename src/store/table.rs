@@ -47,7 +47,7 @@ impl Keyed for Box<[u8]> {
 /// The memory accesses of a lookup in a [`Table`], in order. Each address is found in the data of the
 /// previous stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LookupStage {
+pub(crate) enum LookupStage {
     /// The table itself.
     Table,
     /// The segment's header.
@@ -67,7 +67,7 @@ pub struct Place {
 
 impl Place {
     /// A position without an item.
-    pub const NOWHERE: Place = Place { segment: u32::MAX, index: u32::MAX };
+    pub(crate) const NOWHERE: Place = Place { segment: u32::MAX, index: u32::MAX };
 }
 
 /// How a [`Table`] was divided into segments at some time.
@@ -92,7 +92,7 @@ impl Segments {
 
 /// A hash table of items with unique keys.
 #[derive(Clone)]
-pub struct Table<T> {
+pub(crate) struct Table<T> {
     segments: Vec<Segment<T>>,
     /// The number of segments rounded up to a power of two, minus one.
     mask: u32,
@@ -231,50 +231,50 @@ impl<T> Segment<T> {
 
 impl<T: Keyed> Table<T> {
     /// An empty table. Does not allocate.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Table::default()
     }
 
     /// Number of items.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Whether the table is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Removes all items and frees all memory.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Table::default();
     }
 
     /// The item with this key.
-    pub fn find(&self, key: &[u8]) -> Option<&T> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&T> {
         self.find_hashed(hash(key), key)
     }
 
     /// Whether the table has an item with this key.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.find(key).is_some()
     }
 
     /// [`Table::find`] for a known hash: `h` is `hash(key)`.
     #[inline]
-    pub fn find_hashed(&self, h: u32, key: &[u8]) -> Option<&T> {
+    pub(crate) fn find_hashed(&self, h: u32, key: &[u8]) -> Option<&T> {
         self.at(self.locate(h, key)?)
     }
 
     /// [`Table::find_mut`] for a known hash: `h` is `hash(key)`.
     #[inline]
-    pub fn find_hashed_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut T> {
+    pub(crate) fn find_hashed_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut T> {
         self.at_mut(self.locate(h, key)?)
     }
 
     /// The position of the item with this key, for access without another search; `h` is `hash(key)`.
     #[inline]
-    pub fn locate(&self, h: u32, key: &[u8]) -> Option<Place> {
+    pub(crate) fn locate(&self, h: u32, key: &[u8]) -> Option<Place> {
         let segment = self.segment_of(h);
         let index = self.segments.get(segment)?.find(h, |item| is_same(item.key(), key))?;
         Some(Place { segment: segment as u32, index: index as u32 })
@@ -283,7 +283,7 @@ impl<T: Keyed> Table<T> {
     /// [`Table::locate`] with a hint: `seen` is a recent position of the item. Searches only if the item is
     /// no longer there.
     #[inline(always)]
-    pub fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
+    pub(crate) fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
         match self.at(seen) {
             Some(item) if is_same(item.key(), key) => Some(seen),
             _ => self.locate(h, key),
@@ -293,7 +293,7 @@ impl<T: Keyed> Table<T> {
     /// The position of the first item with the tag of `h`, if there is one. With a probability of over 99 %
     /// it is the item with hash `h`.
     #[inline]
-    pub fn likely(&self, h: u32) -> Place {
+    pub(crate) fn likely(&self, h: u32) -> Place {
         let at = self.segment_of(h);
         match self.segments.get(at) {
             Some(segment) => Place { segment: at as u32, index: segment.start_of(tag(h)) as u32 },
@@ -302,7 +302,7 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Prefetches the data of one `stage` of the lookup of hash `h`. The previous stages must have completed.
-    pub fn approach(&self, stage: LookupStage, h: u32) {
+    pub(crate) fn approach(&self, stage: LookupStage, h: u32) {
         match stage {
             LookupStage::Table => prefetch(std::ptr::from_ref(self).cast()),
             LookupStage::Segment => prefetch(self.segments.as_ptr().wrapping_add(self.segment_of(h)).cast()),
@@ -317,7 +317,7 @@ impl<T: Keyed> Table<T> {
 
     /// Prefetches the part of the table that [`Table::likely`] reads.
     #[inline]
-    pub fn prefetch(&self, h: u32) {
+    pub(crate) fn prefetch(&self, h: u32) {
         if let Some(segment) = self.segments.get(self.segment_of(h)) {
             let guess = segment.guess(tag(h));
             prefetch(segment.tags.as_ptr().wrapping_add(guess).cast());
@@ -327,18 +327,18 @@ impl<T: Keyed> Table<T> {
 
     /// The item at `place`. The position is valid until the next insertion or removal.
     #[inline]
-    pub fn at(&self, place: Place) -> Option<&T> {
+    pub(crate) fn at(&self, place: Place) -> Option<&T> {
         self.segments.get(place.segment as usize)?.items.get(place.index as usize)
     }
 
     /// The item at `place`, mutable. Its key must not change.
     #[inline]
-    pub fn at_mut(&mut self, place: Place) -> Option<&mut T> {
+    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut T> {
         self.segments.get_mut(place.segment as usize)?.items.get_mut(place.index as usize)
     }
 
     /// Inserts `item` and returns the item it replaced.
-    pub fn insert(&mut self, item: T) -> Option<T> {
+    pub(crate) fn insert(&mut self, item: T) -> Option<T> {
         let h = hash(item.key());
         match self.find_hashed_mut(h, item.key()) {
             Some(old) => Some(std::mem::replace(old, item)),
@@ -350,7 +350,7 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Inserts an item whose key is known to be absent; `h` is `hash(item.key())`.
-    pub fn insert_new(&mut self, h: u32, item: T) {
+    pub(crate) fn insert_new(&mut self, h: u32, item: T) {
         if self.segments.is_empty() {
             self.segments.push(Segment::default());
         }
@@ -365,18 +365,18 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Removes and returns the item with this key.
-    pub fn remove(&mut self, key: &[u8]) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<T> {
         self.remove_hashed(hash(key), key)
     }
 
     /// [`Table::remove`] for a known hash: `h` is `hash(key)`.
-    pub fn remove_hashed(&mut self, h: u32, key: &[u8]) -> Option<T> {
+    pub(crate) fn remove_hashed(&mut self, h: u32, key: &[u8]) -> Option<T> {
         let place = self.locate(h, key)?;
         Some(self.remove_at(place))
     }
 
     /// Removes and returns the first item with hash `h` that `test` accepts.
-    pub fn remove_if(&mut self, h: u32, mut test: impl FnMut(&T) -> bool) -> Option<T> {
+    pub(crate) fn remove_if(&mut self, h: u32, mut test: impl FnMut(&T) -> bool) -> Option<T> {
         let segment = self.segment_of(h);
         let index = self.segments.get(segment)?.find(h, |item| hash(item.key()) == h && test(item))?;
         Some(self.remove_at(Place { segment: segment as u32, index: index as u32 }))
@@ -393,21 +393,21 @@ impl<T: Keyed> Table<T> {
     }
 
     /// All items with hash `h`.
-    pub fn with_hash(&self, h: u32) -> impl Iterator<Item = &T> {
+    pub(crate) fn with_hash(&self, h: u32) -> impl Iterator<Item = &T> {
         let segment = self.segments.get(self.segment_of(h));
         let alike = segment.map_or(&[][..], |segment| &segment.items[segment.alike(h)]);
         alike.iter().filter(move |item| hash(item.key()) == h)
     }
 
     /// All items, in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.segments.iter().flat_map(|segment| segment.items.iter())
     }
 
     /// The items of segment `at`, counted from 0; `None` past the last segment. Later insertions move items
     /// only to segments with higher numbers, so a caller that visits the segments in order sees every item
     /// that was there at the start. Defragmentation must be kept from merging segments meanwhile.
-    pub fn segment(&self, at: usize) -> Option<&[T]> {
+    pub(crate) fn segment(&self, at: usize) -> Option<&[T]> {
         self.segments.get(at).map(|segment| &*segment.items)
     }
 
@@ -431,12 +431,12 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Removes and returns all items.
-    pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
         std::mem::take(self).segments.into_iter().flat_map(|segment| segment.items)
     }
 
     /// A uniformly random item.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<&T> {
         self.random_run(rng, 1).first()
     }
 
@@ -445,7 +445,7 @@ impl<T: Keyed> Table<T> {
     ///
     /// Draws a random segment and index until there is an item. Only a table that has lost nearly all of its
     /// items is walked instead.
-    pub fn random_run(&self, rng: &mut fastrand::Rng, count: usize) -> &[T] {
+    pub(crate) fn random_run(&self, rng: &mut fastrand::Rng, count: usize) -> &[T] {
         if self.len == 0 {
             return &[];
         }
@@ -471,7 +471,7 @@ impl<T: Keyed> Table<T> {
 
     /// Visits at least `count` items (fewer only at the end), starting at `cursor`, and returns the next
     /// cursor, which is 0 at the end. A scan starts with cursor 0. Cursors are below 2^32.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&T)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&T)) -> u64 {
         let mut left = count.max(1);
         self.scan_until(cursor, |item| {
             visit(item);
@@ -482,7 +482,7 @@ impl<T: Keyed> Table<T> {
 
     /// [`Table::scan`] that stops once `visit` returns true and all items with the same hash have been
     /// visited. Items whose bit-reversed hash is less than a cursor precede it.
-    pub fn scan_until(&self, cursor: u64, mut visit: impl FnMut(&T) -> bool) -> u64 {
+    pub(crate) fn scan_until(&self, cursor: u64, mut visit: impl FnMut(&T) -> bool) -> u64 {
         let Ok(mut at) = u32::try_from(cursor) else { return 0 };
         if self.segments.is_empty() {
             return 0;
@@ -512,12 +512,12 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Number of items the table has capacity for.
-    pub fn places(&self) -> usize {
+    pub(crate) fn places(&self) -> usize {
         self.segments.iter().map(|segment| segment.items.capacity()).sum()
     }
 
     /// Bytes allocated for the table itself, without what its items own.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.segments.capacity() * size_of::<Segment<T>>()
             + self.segments.iter().map(Segment::allocated_bytes).sum::<usize>()
     }

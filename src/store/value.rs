@@ -41,7 +41,7 @@ pub(crate) const TYPE_NAMES: &[&str] =
 
 impl Object {
     /// The type name, as in Redis.
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Object::List(_) => "list",
             Object::Hash(_) => "hash",
@@ -69,7 +69,7 @@ impl Object {
 
     /// Prefetches the first `lines` cache lines of the contents of a small collection.
     #[inline]
-    pub fn prefetch_contents(&self, lines: usize) {
+    pub(crate) fn prefetch_contents(&self, lines: usize) {
         // The length of a listpack is not known before it is read.
         let whole = |listpack: &Listpack| (listpack.start(), lines);
         let block = match self {
@@ -89,7 +89,7 @@ impl Object {
 
     /// Prefetches the data of one `step` of the lookup of the element with hash `h`, or on the way to the end of a
     /// stream; returns false if there are no such steps.
-    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
+    pub(crate) fn approach(&self, step: LookupStage, h: u32) -> bool {
         match self {
             Object::Hash(hash) => hash.approach(step, h),
             Object::Set(set) => set.approach(step, h),
@@ -103,7 +103,7 @@ impl Object {
     }
 
     /// The encoding name, as in Redis.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match self {
             Object::List(list) => list.encoding(),
             Object::Hash(hash) => hash.encoding(),
@@ -115,7 +115,7 @@ impl Object {
     }
 
     /// Number of elements, members, fields or chunks, which determines the cost of dropping the object.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Object::List(list) => list.len(),
             Object::Hash(hash) => hash.len(),
@@ -128,12 +128,12 @@ impl Object {
     }
 
     /// Whether the object is empty. Only a stream can be.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The earliest expiry of a field, as Unix time in ms. Only hashes have such fields.
-    pub fn field_expiry(&self) -> Option<i64> {
+    pub(crate) fn field_expiry(&self) -> Option<i64> {
         match self {
             Object::Hash(hash) => hash.next_expiry().map(|at_ms| i64::try_from(at_ms).unwrap_or(i64::MAX)),
             _ => None,
@@ -157,7 +157,7 @@ impl Object {
     }
 
     /// Allocated bytes, including the object itself.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Object>()
             + match self {
                 Object::List(list) => list.allocated_bytes(),
@@ -192,7 +192,7 @@ impl Object {
 }
 
 /// A type of value that can be stored in an [`Object`].
-pub trait Stored: Default {
+pub(crate) trait Stored: Default {
     /// The object as this type; `None` if it has another type.
     fn of(object: &Object) -> Option<&Self>;
     /// The object as this type, mutable; `None` if it has another type.

@@ -73,7 +73,7 @@ impl Slot {
 
 /// Key hashes, ordered by the time at which to check them.
 #[derive(Default)]
-pub struct Wheel {
+pub(crate) struct Wheel {
     /// The first tick whose records have not been returned yet.
     tick: u64,
     /// The records with their due ticks, as long as there are few of them. The levels are then empty.
@@ -86,12 +86,12 @@ pub struct Wheel {
 
 impl Wheel {
     /// Number of records, including stale ones.
-    pub fn records(&self) -> usize {
+    pub(crate) fn records(&self) -> usize {
         self.records
     }
 
     /// Schedules a check of the keys with this hash once the clock has passed `at_ms`.
-    pub fn add(&mut self, hash: u32, at_ms: i64, now_ms: i64) {
+    pub(crate) fn add(&mut self, hash: u32, at_ms: i64, now_ms: i64) {
         if self.records == 0 {
             self.tick = tick(now_ms);
         }
@@ -131,7 +131,7 @@ impl Wheel {
     /// Removes and returns some of the records due at `now_ms`; `None` if there are no more.
     ///
     /// The caller checks the keys and adds a new record for those that have not expired.
-    pub fn due(&mut self, now_ms: i64) -> Option<Vec<u32>> {
+    pub(crate) fn due(&mut self, now_ms: i64) -> Option<Vec<u32>> {
         if self.records == 0 {
             return None;
         }
@@ -174,7 +174,7 @@ impl Wheel {
     }
 
     /// The record at an index from 0 to [`Wheel::records`].
-    pub fn get(&self, at: usize) -> Option<u32> {
+    pub(crate) fn get(&self, at: usize) -> Option<u32> {
         if let Some((_, hash)) = self.few.get(at) {
             return Some(*hash);
         }
@@ -183,7 +183,7 @@ impl Wheel {
     }
 
     /// Removes the record at an index; another record may take its place.
-    pub fn remove(&mut self, at: usize) {
+    pub(crate) fn remove(&mut self, at: usize) {
         if at < self.few.len() {
             self.few.swap_remove(at);
         } else if let Some((level, slot, at)) = self.locate(at)

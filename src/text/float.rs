@@ -23,13 +23,13 @@ pub(super) enum Literal<'a> {
 /// The value of `whole` followed by `fraction`, times 10^exponent.
 #[derive(Debug, PartialEq)]
 pub(super) struct Decimal<'a> {
-    pub negative: bool,
+    pub(crate) negative: bool,
     /// ASCII digits before the point.
-    pub whole: &'a [u8],
+    pub(crate) whole: &'a [u8],
     /// ASCII digits after the point.
-    pub fraction: &'a [u8],
+    pub(crate) fraction: &'a [u8],
     /// Saturated: no literal is long enough to compensate for such an exponent.
-    pub exponent: i64,
+    pub(crate) exponent: i64,
 }
 
 impl Decimal<'_> {
@@ -41,10 +41,10 @@ impl Decimal<'_> {
 /// mantissa x 2^exponent; the exact value is slightly larger if `sticky`.
 #[derive(Debug, PartialEq)]
 pub(super) struct Binary {
-    pub negative: bool,
-    pub mantissa: u128,
-    pub exponent: i64,
-    pub sticky: bool,
+    pub(crate) negative: bool,
+    pub(crate) mantissa: u128,
+    pub(crate) exponent: i64,
+    pub(crate) sticky: bool,
 }
 
 impl Binary {

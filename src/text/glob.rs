@@ -95,7 +95,7 @@ impl Reading {
 ///
 /// Three peculiarities are those of Redis. Only an empty pattern matches an empty `text`, so `*` does not. An
 /// unclosed class ends with the pattern. After a thousand runs of `*`, nothing matches.
-pub fn glob_match(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
+pub(crate) fn glob_match(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     match_all(pattern, text, &Reading::plain(nocase))
 }
 
@@ -225,7 +225,7 @@ fn stars_end(pattern: &[u8], p: usize, reading: &Reading) -> usize {
 /// slots: `{user1}:*` gives `{user1}`, `plain` gives `plain`, `user*` gives `None`.
 ///
 /// The slot of the returned bytes, with the hash tag rule applied, is the slot of every match.
-pub fn slot_bytes(pattern: &[u8]) -> Option<&[u8]> {
+pub(crate) fn slot_bytes(pattern: &[u8]) -> Option<&[u8]> {
     let Some(special) = pattern.iter().position(|b| matches!(b, b'*' | b'?' | b'[' | b'\\')) else {
         return Some(pattern);
     };

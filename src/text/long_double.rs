@@ -26,7 +26,7 @@ const DECIMALS: u32 = 17;
 
 /// An 80-bit extended-precision float.
 #[derive(Clone, Copy, Debug)]
-pub struct LongDouble {
+pub(crate) struct LongDouble {
     negative: bool,
     size: Size,
 }
@@ -44,11 +44,11 @@ enum Size {
 
 impl LongDouble {
     /// Zero.
-    pub const ZERO: LongDouble =
+    pub(crate) const ZERO: LongDouble =
         LongDouble { negative: false, size: Size::Finite { mantissa: 0, exponent: MIN_EXPONENT } };
 
     /// The greatest finite value.
-    pub const MAX: LongDouble = LongDouble {
+    pub(crate) const MAX: LongDouble = LongDouble {
         negative: false,
         size: Size::Finite { mantissa: u64::MAX, exponent: (LIMIT_EXPONENT - 64) as i32 },
     };
@@ -56,7 +56,7 @@ impl LongDouble {
     /// The long double nearest to `text`, in the grammar of [`parse_f64`](super::number::parse_f64). `None`
     /// for texts that it would reject, with the much wider range of a long double, and for texts of 5 KiB or
     /// more.
-    pub fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         if text.len() > MAX_TEXT_LEN {
             return None;
         }
@@ -71,13 +71,13 @@ impl LongDouble {
     }
 
     /// Whether the value is neither infinite nor NaN.
-    pub fn is_finite(self) -> bool {
+    pub(crate) fn is_finite(self) -> bool {
         matches!(self.size, Size::Finite { .. })
     }
 
     /// Appends the value in Redis's human-readable format: without exponent, with up to 17 decimal places and
     /// no trailing zeros. Values below about 1e-17 are printed as `0`.
-    pub fn format(self, out: &mut Vec<u8>) {
+    pub(crate) fn format(self, out: &mut Vec<u8>) {
         let start = out.len();
         if self.negative && self.size != Size::NotANumber {
             out.push(b'-');

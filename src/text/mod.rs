@@ -3,8 +3,8 @@
 pub(crate) mod address;
 pub(crate) mod error_code;
 mod float;
-pub mod glob;
-pub mod long_double;
+pub(crate) mod glob;
+pub(crate) mod long_double;
 pub mod number;
 pub(crate) mod secret;
 pub mod words;

@@ -6,14 +6,14 @@
 //!
 //! Invariant: invalid input returns `None` and never causes a panic or a wrapped value.
 
-pub use shoal_protocol::resp::{format_double as format_f64, parse_i64, parse_u64};
+pub(crate) use shoal_protocol::resp::{format_double as format_f64, parse_i64};
 
 use super::float::{self, Literal};
 
 /// Parses an unsigned integer like C's `strtoull`: leading blanks, a sign and leading zeros are allowed.
 /// Negative numbers wrap around, unless they are in canonical form. Redis parses stream ids and cursors in
 /// this way.
-pub fn parse_u64_as_c(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_u64_as_c(text: &[u8]) -> Option<u64> {
     if let Some(number) = parse_i64(text) {
         return u64::try_from(number).ok();
     }
@@ -35,7 +35,7 @@ pub fn parse_u64_as_c(text: &[u8]) -> Option<u64> {
 /// Parses a double, for scores and floating-point arguments: decimal, hexadecimal (`0x1.8p3`), or `inf` and
 /// `infinity` in any case. Rejects blanks, NaN, finite numbers that overflow, and non-zero numbers too small
 /// for a double.
-pub fn parse_f64(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
     // Most scores are short integers, which can be converted exactly.
     if text.len() <= 15
         && let Some(whole) = parse_i64(text)
@@ -56,7 +56,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 /// Appends `value` with exactly `decimals` (1 to 17) decimal places: `190424.0000`.
 ///
 /// Ties are rounded to even. Intended for magnitudes below 2^63 / 10^decimals; larger values saturate.
-pub fn format_fixed(value: f64, decimals: u32, out: &mut Vec<u8>) {
+pub(crate) fn format_fixed(value: f64, decimals: u32, out: &mut Vec<u8>) {
     let unit = 10u64.pow(decimals);
     let scaled = (value * unit as f64).round_ties_even() as i64;
     if scaled < 0 {
@@ -73,7 +73,7 @@ pub fn format_fixed(value: f64, decimals: u32, out: &mut Vec<u8>) {
 
 /// Appends `value` like C's `%.<digits>g`: with up to `digits` (1 to 17) significant digits, no trailing
 /// zeros, and an exponent if that is shorter. 17 digits identify every double.
-pub fn format_general(value: f64, digits: usize, out: &mut Vec<u8>) {
+pub(crate) fn format_general(value: f64, digits: usize, out: &mut Vec<u8>) {
     if !value.is_finite() {
         let sign = if value.is_sign_negative() { "-" } else { "" };
         let word = if value.is_nan() { "nan" } else { "inf" };
@@ -109,7 +109,7 @@ fn trim(text: &str) -> &str {
 
 /// Parses an amount of memory from a configuration file: digits, optionally followed by `b`, `k` (1000), `kb`
 /// (1024), `m`, `mb`, `g` or `gb` in any case. Returns `None` if it is invalid or exceeds 2^64.
-pub fn parse_memory(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_memory(text: &[u8]) -> Option<u64> {
     let unit_at = text.iter().position(|b| !b.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(unit_at);
     let factor: u64 = match unit.to_ascii_lowercase().as_slice() {
@@ -126,13 +126,13 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
 }
 
 /// The digits of `bytes` in lower-case hexadecimal, two for each byte.
-pub fn hex_digits(bytes: &[u8]) -> impl Iterator<Item = u8> {
+pub(crate) fn hex_digits(bytes: &[u8]) -> impl Iterator<Item = u8> {
     let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
     bytes.iter().flat_map(move |byte| [digit(byte >> 4), digit(byte & 15)])
 }
 
 /// Parses `yes` or `no`, ignoring case.
-pub fn parse_yes_no(text: &[u8]) -> Option<bool> {
+pub(crate) fn parse_yes_no(text: &[u8]) -> Option<bool> {
     if text.eq_ignore_ascii_case(b"yes") {
         Some(true)
     } else if text.eq_ignore_ascii_case(b"no") {

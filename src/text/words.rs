@@ -4,7 +4,7 @@ pub use shoal_protocol::resp::words as split;
 
 /// A word, quoted if necessary. Invalid UTF-8 is written as hexadecimal escapes, so that the line is valid
 /// text.
-pub fn quote(word: &[u8]) -> String {
+pub(crate) fn quote(word: &[u8]) -> String {
     let plain = |b: u8| b.is_ascii_graphic() && b != b'"' && b != b'\'' && b != b'\\';
     if let Ok(text) = std::str::from_utf8(word)
         && !word.is_empty()

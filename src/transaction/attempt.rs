@@ -30,7 +30,6 @@ pub(super) use used::UsedKeys;
 use super::Net;
 use super::messages::Messages;
 use crate::cluster::metadata::NodeId;
-use crate::engine::client::WouldWait;
 use crate::engine::place::rounds::Changes;
 use crate::ordered::VecMap;
 use crate::process::thread_cpu_ns;
@@ -43,6 +42,7 @@ use crate::state::pubsub::tracking::Tracker;
 use crate::state::transaction::{Caller, Locks, Mode, Output, TransactionId, Use, Work};
 use fetched::FetchedCopies;
 use mirror::{MIRROR, Mirror};
+use shoal_protocol::resp::OwnedArgs;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -83,18 +83,18 @@ pub(super) enum Abort {
 
 /// What all attempts at a request have in common.
 pub(super) struct Origin {
-    pub net: Net,
+    pub(crate) net: Net,
     /// See [`Step::age`](crate::state::transaction::Step::age).
-    pub age: u64,
-    pub caller: Caller,
-    pub user: Arc<User>,
+    pub(crate) age: u64,
+    pub(crate) caller: Caller,
+    pub(crate) user: Arc<User>,
     /// The tracker that records the keys read, if the client caches them.
-    pub tracker: Option<Arc<Tracker>>,
+    pub(crate) tracker: Option<Arc<Tracker>>,
     /// Whether the client uses client-side caching, and must get the invalidations for its own changes with the reply.
-    pub caches: bool,
+    pub(crate) caches: bool,
     /// What the attempts have changed in the definitions of indexes.
-    pub changes: Cell<Changes>,
-    pub memory: RefCell<Memory>,
+    pub(crate) changes: Cell<Changes>,
+    pub(crate) memory: RefCell<Memory>,
 }
 
 /// When the commands of an attempt run.
@@ -121,82 +121,82 @@ pub(super) enum Phase {
 
 /// The coordinator's state of one attempt at a transaction.
 pub(super) struct Attempt {
-    pub origin: Rc<Origin>,
-    pub id: TransactionId,
-    pub sharding: Sharding,
-    pub way: Way,
-    pub phase: Phase,
+    pub(crate) origin: Rc<Origin>,
+    pub(crate) id: TransactionId,
+    pub(crate) sharding: Sharding,
+    pub(crate) way: Way,
+    pub(crate) phase: Phase,
     /// True if the attempt asks all nodes at once, and gives up at any conflict. Otherwise it takes its planned locks
     /// node after node, and waits for them.
-    pub is_optimistic: bool,
+    pub(crate) is_optimistic: bool,
     /// Whether even reads take write locks. Another reader could remove an expired key, which would abort the attempt
     /// again.
-    pub is_exclusive: bool,
-    pub time: Time,
-    pub nodes: VecMap<NodeId, Member>,
+    pub(crate) is_exclusive: bool,
+    pub(crate) time: Time,
+    pub(crate) nodes: VecMap<NodeId, Member>,
     mirror: Option<Box<Mirror>>,
     /// All locks that were asked for.
-    pub locks: Locks,
+    pub(crate) locks: Locks,
     /// Whether the locks that were known to be needed from the start have yet to be taken.
     is_plan_pending: bool,
     /// The partitions that the commands have used.
-    pub reached: PartitionSet,
+    pub(crate) reached: PartitionSet,
     /// How long the attempt has waited for other transactions, in ns.
-    pub waited_ns: u64,
+    pub(crate) waited_ns: u64,
     /// Keyspace hits of the commands, to be counted at the commit.
-    pub hits: u64,
+    pub(crate) hits: u64,
     /// Keyspace misses of the commands, to be counted at the commit.
-    pub misses: u64,
+    pub(crate) misses: u64,
     /// Set if a blocking command has found nothing.
-    pub would_wait: Option<WouldWait>,
+    pub(crate) would_wait: Option<OwnedArgs>,
     /// The libraries whose state its functions may change.
-    pub loans: Loans,
+    pub(crate) loans: Loans,
     fetched: FetchedCopies,
     postponed_replies: Vec<Reply>,
     /// Whether copies were fetched for several commands at once. If memory then ran out, it may suffice for one at a
     /// time.
-    pub has_shared_rounds: bool,
+    pub(crate) has_shared_rounds: bool,
     /// Set if the attempt combines several requests of a pipeline.
-    pub budget: Option<Budget>,
+    pub(crate) budget: Option<Budget>,
     /// True if it combines requests that use one partition each: see [`Work::Divisible`].
-    pub is_divisible: bool,
+    pub(crate) is_divisible: bool,
     /// The minimum COUNT for the next step of a SCAN.
     min_scan_count: usize,
     /// If it is combined: for each script that has strayed, the keys that its commands have named.
-    pub used_by_strays: Vec<UsedKeys>,
+    pub(crate) used_by_strays: Vec<UsedKeys>,
     /// The keys that its commands have named.
-    pub used: UsedKeys,
-    pub messages: Messages,
+    pub(crate) used: UsedKeys,
+    pub(crate) messages: Messages,
     /// Whether the attempt has changed search indexes, so that it must vote even if no key has changed.
     has_changed_indexes: bool,
     /// Whether the attempt moves the keys of regions (`refile.rs`).
     refiles: bool,
     /// `None` if another attempt coordinates the transaction.
-    pub running: Option<Rc<Running>>,
+    pub(crate) running: Option<Rc<Running>>,
 }
 
 /// The round trips and time that combined requests have left. These are limited, as the keys of all requests stay
 /// locked meanwhile.
 pub(super) struct Budget {
-    pub round_trips: usize,
+    pub(crate) round_trips: usize,
     /// The deadline, in the worker's CPU time so that a busy machine does not cause retries. What the worker does
     /// during a round trip is not counted.
-    pub until_cpu_ns: u64,
+    pub(crate) until_cpu_ns: u64,
 }
 
 /// What the coordinator keeps for one participating node.
 #[derive(Default)]
 pub(super) struct Member {
     /// The node's partitions in which locks were asked for.
-    pub partitions: PartitionSet,
+    pub(crate) partitions: PartitionSet,
     /// The partitions in which locks were granted.
-    pub held: PartitionSet,
+    pub(crate) held: PartitionSet,
     /// The locks that its next step takes.
     wanted: Locks,
     /// The partitions that earlier steps have changed.
-    pub changed: PartitionSet,
+    pub(crate) changed: PartitionSet,
     /// The partitions that the queued work may change.
-    pub changing: PartitionSet,
+    pub(crate) changing: PartitionSet,
     work: Vec<Work>,
     work_bytes: usize,
     needs_memory: bool,

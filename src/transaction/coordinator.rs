@@ -117,7 +117,7 @@ pub struct Coordinator<'a> {
 
 impl<'a> Coordinator<'a> {
     /// Prepares a request that the `requester` has sent on this `connection`.
-    pub fn new(net: &Net, connection: &'a mut Client, requester: Requester) -> Coordinator<'a> {
+    pub(crate) fn new(net: &Net, connection: &'a mut Client, requester: Requester) -> Coordinator<'a> {
         let Requester { client, no_touch, imports, caches, proto, .. } = requester;
         let proxy = Box::new(requester.proxy(&net.worker().state, connection));
         Coordinator {
@@ -164,7 +164,7 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Runs a command, script or transaction. `has_waited` says that it has been blocked on its keys.
-    pub async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
+    pub(crate) async fn run(&mut self, request: &Distributed, has_waited: bool) -> Outcome {
         let net = Rc::clone(&self.origin.net);
         let cluster = &net.worker().state.cluster;
         let db = self.client.db;
@@ -313,8 +313,8 @@ impl<'a> Coordinator<'a> {
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
         }
         let results = self.run_commands(attempt, request, has_waited).await?;
-        if let Some(would_wait) = attempt.would_wait.take() {
-            return Ok(Outcome::Waits { request: would_wait.request });
+        if let Some(request) = attempt.would_wait.take() {
+            return Ok(Outcome::Waits { request });
         }
         if let Some(request) = self.withdrawn(request) {
             return Ok(Outcome::Waits { request });
@@ -503,11 +503,13 @@ impl<'a> Coordinator<'a> {
         }
         let worker = Rc::clone(self.origin.net.worker());
         let scripts = &worker.state.scripts;
-        let needs_claim = row.command.flags.has(flag::SCRIPT);
+        let needs_script_lock = row.command.flags.has(flag::SCRIPT);
         let _claim = loop {
-            let claim = if needs_claim { scripts.try_lock() } else { None };
-            if claim.is_some() == needs_claim && !run::would_wait_for_script(&worker.state, row.command) {
-                break claim;
+            let script_lock = if needs_script_lock { scripts.try_lock() } else { None };
+            if script_lock.is_some() == needs_script_lock
+                && !run::would_wait_for_script(&worker.state, row.command)
+            {
+                break script_lock;
             }
             if scripts.is_busy() {
                 return Err(Abort::Slow);

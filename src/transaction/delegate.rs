@@ -31,14 +31,14 @@ pub(super) const AGE: u64 = u64::MAX;
 /// The results of a delegated request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Delegated {
-    pub reply: Reply,
+    pub(crate) reply: Reply,
     /// If the reply is an error: whether `report` already counts it.
-    pub is_error_counted: bool,
+    pub(crate) is_error_counted: bool,
     /// See [`Messages::keys`].
-    pub keys: Option<Vec<u64>>,
+    pub(crate) keys: Option<Vec<u64>>,
     /// The encoded statistics of the commands, which the coordinator counts.
     #[serde(with = "serde_bytes")]
-    pub report: Vec<u8>,
+    pub(crate) report: Vec<u8>,
 }
 
 /// Answers [`Ask::Delegate`](crate::state::transaction::Ask::Delegate). After [`Answer::Refused`], the request has to

@@ -37,17 +37,17 @@ pub(super) fn has_boundaries(state: &State) -> bool {
 #[derive(Default)]
 pub(super) struct Messages {
     /// The uses of keys, for [`ReleasedRequest::keys`]; `None` if no events are heard.
-    pub keys: Option<Vec<u64>>,
+    pub(crate) keys: Option<Vec<u64>>,
     /// The length of `keys` before the last command.
     keys_before_command: usize,
     /// How many [boundaries](Event::boundary) each partition has among its events, if they [have any](has_boundaries).
-    pub boundaries: Option<VecMap<u8, u64>>,
+    pub(crate) boundaries: Option<VecMap<u8, u64>>,
     published: Vec<Message>,
     targets: Targets,
     /// Whether this node has known all subscriptions when the attempt began.
     knows_subscriptions: bool,
     /// The announcement that is sent with the votes.
-    pub announcement: Option<Box<Announcement>>,
+    pub(crate) announcement: Option<Box<Announcement>>,
 }
 
 impl Messages {

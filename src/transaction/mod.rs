@@ -19,7 +19,7 @@
 //! be shared by all workers.
 
 mod attempt;
-pub mod coordinator;
+pub(crate) mod coordinator;
 mod delegate;
 mod foresight;
 mod forgetting;
@@ -56,7 +56,7 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A boxed future.
-pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+pub(crate) type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// One worker's access to other nodes and to timers.
 pub trait Network {
@@ -81,7 +81,7 @@ pub trait Network {
 }
 
 /// A worker's network.
-pub type Net = Rc<dyn Network>;
+pub(crate) type Net = Rc<dyn Network>;
 
 /// Asks a node, which may be this one.
 pub(crate) async fn ask(net: &Net, node: NodeId, message: Ask) -> Answer {

@@ -25,7 +25,7 @@ mod vote;
 mod warm;
 pub(super) mod work;
 
-pub use overdue::keep;
+pub(crate) use overdue::keep;
 
 use super::{Net, delegate, within};
 use crate::process::until_due_at;

@@ -24,16 +24,16 @@ pub(super) struct Plan<'r> {
     watched: Locks,
     /// The keys of the client's database that are needed together: those of scripts, and of commands on several
     /// partitions.
-    pub joined: Vec<&'r [u8]>,
+    pub(crate) joined: Vec<&'r [u8]>,
     /// How many commands cannot be split by partitions.
-    pub indivisible: usize,
-    pub has_scripts: bool,
+    pub(crate) indivisible: usize,
+    pub(crate) has_scripts: bool,
     /// Whether any command runs at the coordinator, where it cannot be undone.
-    pub has_keyless: bool,
+    pub(crate) has_keyless: bool,
     /// Whether any command uses keys that it does not name.
-    pub has_unnamed: bool,
+    pub(crate) has_unnamed: bool,
     /// Whether any command only reads.
-    pub has_reads: bool,
+    pub(crate) has_reads: bool,
     may_wait: bool,
     args: usize,
     bytes: usize,
@@ -41,9 +41,9 @@ pub(super) struct Plan<'r> {
 
 /// How a request on contended keys runs in its turn.
 pub(super) struct InTurn {
-    pub locks: Locks,
+    pub(crate) locks: Locks,
     /// The partition to which it is delegated; `None` if each partition runs its own commands.
-    pub decider: Option<u8>,
+    pub(crate) decider: Option<u8>,
 }
 
 /// The locks that a command is certain to need. In a sharded database, the keys that SORT's patterns name are locked

@@ -32,7 +32,7 @@ pub(crate) fn reply_bytes<'o>(results: impl IntoIterator<Item = &'o Output>) -> 
 pub(super) struct HeldReplies {
     bytes: usize,
     /// Whether a reply has been replaced by an error.
-    pub has_dropped: bool,
+    pub(crate) has_dropped: bool,
 }
 
 impl HeldReplies {

@@ -40,13 +40,13 @@ const MAX_DELEGATED_PAUSES: u32 = 20;
 
 /// The result of a script.
 pub(super) struct Ran {
-    pub reply: Reply,
+    pub(crate) reply: Reply,
     /// Whether the error in the reply, if any, has been counted.
-    pub is_error_counted: bool,
+    pub(crate) is_error_counted: bool,
     /// The messages to publish after the commit.
-    pub messages: Vec<Message>,
+    pub(crate) messages: Vec<Message>,
     /// The statistics of the script's commands, to be counted at the commit.
-    pub report: Report,
+    pub(crate) report: Report,
 }
 
 /// Owns the attempt while a script runs, and carries out the script's commands.

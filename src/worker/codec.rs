@@ -12,7 +12,7 @@ use shoal_protocol::resp::RequestParser;
 
 /// A protocol clients speak.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     /// RESP.
     Resp,
     /// The memcached protocols; the first byte of a connection chooses between text and binary.
@@ -61,7 +61,7 @@ impl From<Flow> for Turn {
 
 impl Codec {
     /// The state at the start of a connection.
-    pub fn new(protocol: Protocol) -> Codec {
+    pub(crate) fn new(protocol: Protocol) -> Codec {
         match protocol {
             Protocol::Resp => Codec::Resp(RequestParser::new()),
             Protocol::Memcache => Codec::Memcache(Reader::default()),
@@ -69,7 +69,7 @@ impl Codec {
     }
 
     /// The minimum number of bytes that an incomplete request still lacks.
-    pub fn missing(&self) -> usize {
+    pub(crate) fn missing(&self) -> usize {
         match self {
             Codec::Resp(parser) => parser.missing(),
             Codec::Memcache(reader) => reader.missing(),
@@ -78,7 +78,7 @@ impl Codec {
 
     /// Translates a RESP error to this protocol; empty in memcached's binary protocol, which has no such
     /// error.
-    pub fn error(&self, error: &[u8]) -> Vec<u8> {
+    pub(crate) fn error(&self, error: &[u8]) -> Vec<u8> {
         match self {
             Codec::Resp(_) => error.to_vec(),
             Codec::Memcache(reader) if reader.is_binary() => Vec::new(),
@@ -87,7 +87,7 @@ impl Codec {
     }
 
     /// The length of the part of an incomplete request that is already parsed.
-    pub fn parsed(&self) -> usize {
+    pub(crate) fn parsed(&self) -> usize {
         match self {
             Codec::Resp(parser) => parser.parsed(),
             Codec::Memcache(_) => 0,
@@ -95,7 +95,7 @@ impl Codec {
     }
 
     /// The memory of the parser, in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         match self {
             Codec::Resp(parser) => parser.memory(),
             Codec::Memcache(_) => 0,
@@ -103,7 +103,7 @@ impl Codec {
     }
 
     /// Frees buffers larger than `keep` bytes. Call this between requests.
-    pub fn shrink(&mut self, keep: usize) {
+    pub(crate) fn shrink(&mut self, keep: usize) {
         if let Codec::Resp(parser) = self
             && parser.memory() > keep
             && parser.is_fresh()
@@ -113,7 +113,7 @@ impl Codec {
     }
 
     /// The protocol.
-    pub fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         match self {
             Codec::Resp(_) => Protocol::Resp,
             Codec::Memcache(_) => Protocol::Memcache,
@@ -122,7 +122,7 @@ impl Codec {
 
     /// Runs every complete request in the present input of `ahead`; returns how many bytes were consumed.
     #[inline]
-    pub fn run(&mut self, context: &mut RequestContext, ahead: &mut Ahead) -> (usize, Turn) {
+    pub(crate) fn run(&mut self, context: &mut RequestContext, ahead: &mut Ahead) -> (usize, Turn) {
         if !users::admit(context) {
             return (0, Turn::Reserved);
         }

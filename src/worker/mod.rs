@@ -51,13 +51,13 @@ pub type Dial = Box<dyn Fn(NodeId) -> Pin<Box<dyn Future<Output = Result<Connect
 /// State shared by the connections of one worker.
 pub struct Worker {
     /// The node.
-    pub state: Arc<State>,
+    pub(crate) state: Arc<State>,
     /// This worker's number.
-    pub index: usize,
+    pub(crate) index: usize,
     /// Buffers lent to the connection whose turn it is, so that idle connections need none.
-    pub buffers: RefCell<Buffers>,
+    pub(crate) buffers: RefCell<Buffers>,
     /// Links to other nodes, for forwarded requests and replication.
-    pub links: RefCell<HashMap<NodeId, Sender>>,
+    pub(crate) links: RefCell<HashMap<NodeId, Sender>>,
     /// The latest link that each node has opened, and that may become one of those.
     pub(crate) offered_links: RefCell<HashMap<NodeId, Sender>>,
     /// What answers the requests that come over a link; it lies in a higher layer than what opens links.
@@ -66,7 +66,7 @@ pub struct Worker {
     pub(crate) dial: OnceCell<Dial>,
     /// For each node, a lock held while a link is opened, so that only one is, and the time of the last
     /// failed attempt.
-    pub connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
+    pub(crate) connecting: RefCell<HashMap<NodeId, Rc<tokio::sync::Mutex<Option<Instant>>>>>,
     /// The blocked requests that have been put into the queues of keys through this worker, and that others run.
     pub(crate) guests: RefCell<Guests>,
     /// The stacks and buffers for the next turns that run scripts, kept from earlier ones.
@@ -85,25 +85,25 @@ const OWN_STACK: usize = 16 << 20;
 const KEPT_STACKS: usize = 64;
 
 /// A separate stack for a turn that can pause, and its buffers.
-pub struct OwnStack {
+pub(crate) struct OwnStack {
     /// The stack.
-    pub stack: DefaultStack,
+    pub(crate) stack: DefaultStack,
     /// The buffers.
-    pub buffers: Box<Buffers>,
+    pub(crate) buffers: Box<Buffers>,
 }
 
 /// Buffers for one turn. Never borrowed across an await.
 #[derive(Default)]
-pub struct Buffers {
+pub(crate) struct Buffers {
     /// Where replies are written to.
-    pub output: Output,
+    pub(crate) output: Output,
     /// The clock.
-    pub clock: Clock,
+    pub(crate) clock: Clock,
 }
 
 impl Worker {
     /// Creates the worker with number `index`.
-    pub fn new(state: Arc<State>, index: usize) -> Rc<Worker> {
+    pub(crate) fn new(state: Arc<State>, index: usize) -> Rc<Worker> {
         Rc::new(Worker {
             state,
             index,
@@ -131,7 +131,7 @@ impl Worker {
     /// Partitions are normally locked for less than a microsecond. One that stays locked mostly belongs to a
     /// thread that has lost its core, and which waits the longer for another core the more busily others try
     /// to lock the partition.
-    pub async fn give_way(&self) {
+    pub(crate) async fn give_way(&self) {
         let (times, before) = self.in_vain.get();
         let stats = self.stats();
         let processed = stats.processed() + stats.reported.get() + stats.changes.get() + stats.steps.get();
@@ -144,7 +144,7 @@ impl Worker {
     }
 
     /// Returns a stack for a turn that can pause.
-    pub fn take_stack(&self) -> OwnStack {
+    pub(crate) fn take_stack(&self) -> OwnStack {
         self.own_stacks
             .borrow_mut()
             .pop()
@@ -152,7 +152,7 @@ impl Worker {
     }
 
     /// Keeps a stack for the next turn that can pause.
-    pub fn give_back(&self, stack: OwnStack) {
+    pub(crate) fn give_back(&self, stack: OwnStack) {
         let mut kept = self.own_stacks.borrow_mut();
         if kept.len() < KEPT_STACKS {
             kept.push(stack);
@@ -172,7 +172,7 @@ impl Worker {
 
     /// Like [`Worker::with_site`], but with the clock as it was last read, for the further requests of a
     /// batch.
-    pub fn with_site_in_batch<'w, R>(
+    pub(crate) fn with_site_in_batch<'w, R>(
         &'w self,
         client: &mut Client,
         out: &mut Output,
@@ -183,7 +183,7 @@ impl Worker {
     }
 
     /// Serves clients that are blocked on keys which have changed otherwise than by a command of this worker.
-    pub fn serve(&self, ready: Vec<DbKey>) {
+    pub(crate) fn serve(&self, ready: Vec<DbKey>) {
         if !ready.is_empty() {
             let (mut client, mut out) = (Client::detached(&self.state), Output::default());
             self.with_site(&mut client, &mut out, |context| blocking::serve(context, ready));
@@ -192,7 +192,7 @@ impl Worker {
     }
 
     /// This worker's counters.
-    pub fn stats(&self) -> &WorkerStats {
+    pub(crate) fn stats(&self) -> &WorkerStats {
         self.state.stats.worker(self.index)
     }
 }

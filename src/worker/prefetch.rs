@@ -67,18 +67,18 @@ impl Found {
 const _: () = assert!(SPANS <= u8::MAX as usize);
 
 /// The input of one connection, as a part of some bytes.
-pub struct Input {
+pub(crate) struct Input {
     /// Which part.
-    pub range: Range<usize>,
+    pub(crate) range: Range<usize>,
     /// The connection's protocol.
-    pub protocol: Protocol,
+    pub(crate) protocol: Protocol,
     /// Its database.
-    pub db: usize,
+    pub(crate) db: usize,
 }
 
 /// The inputs of connections that run one after the other, and their next requests, whose entries have been
 /// prefetched.
-pub struct Ahead<'a> {
+pub(crate) struct Ahead<'a> {
     bytes: &'a [u8],
     /// The present input, and those that follow.
     inputs: &'a [Input],
@@ -95,17 +95,17 @@ pub struct Ahead<'a> {
 /// A request that was found ahead.
 pub struct Next<'a> {
     /// Its arguments, if the protocol is RESP.
-    pub args: Args<'a>,
+    pub(crate) args: Args<'a>,
     /// Where the next request begins.
-    pub end: usize,
+    pub(crate) end: usize,
     /// What was computed for it.
-    pub foreseen: &'a Prefetched,
+    pub(crate) foreseen: &'a Prefetched,
 }
 
 impl<'a> Ahead<'a> {
     /// Begins with the first of `inputs`, which are ascending parts of `bytes`.
     #[inline]
-    pub fn new(bytes: &'a [u8], inputs: &'a [Input]) -> Ahead<'a> {
+    pub(crate) fn new(bytes: &'a [u8], inputs: &'a [Input]) -> Ahead<'a> {
         Ahead {
             bytes,
             inputs,
@@ -125,13 +125,13 @@ impl<'a> Ahead<'a> {
 
     /// The present input.
     #[inline]
-    pub fn input(&self) -> &'a [u8] {
+    pub(crate) fn input(&self) -> &'a [u8] {
         &self.bytes[self.inputs[0].range.clone()]
     }
 
     /// Goes on to the next input.
     #[inline]
-    pub fn pass_input(&mut self) {
+    pub(crate) fn pass_input(&mut self) {
         self.inputs = &self.inputs[1..];
     }
 
@@ -139,7 +139,7 @@ impl<'a> Ahead<'a> {
     /// unless it is an ordinary one ([`plain`], [`memcache::peek`]). If it has not been found yet, looks at it and the
     /// following ones.
     #[inline]
-    pub fn next(&mut self, state: &State, db: usize, at: usize) -> Option<Next<'_>> {
+    pub(crate) fn next(&mut self, state: &State, db: usize, at: usize) -> Option<Next<'_>> {
         let start = self.inputs[0].range.start;
         if self.found.get(self.passed).is_none_or(|found| found.at != start + at) {
             self.seek(state, db, start + at);
@@ -224,7 +224,7 @@ impl<'a> Ahead<'a> {
 
 /// The keys of changes that are about to be applied one after the other, for another node.
 #[derive(Default)]
-pub struct Expected {
+pub(crate) struct Expected {
     requests: Vec<Found>,
     /// How many of them have begun, and how many have been prefetched.
     begun: usize,
@@ -234,7 +234,7 @@ pub struct Expected {
 impl Expected {
     /// Adds a request, with its database and key if these are known. Neither need exist.
     #[inline]
-    pub fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
+    pub(crate) fn add(&mut self, state: &State, key: Option<(usize, &[u8])>) {
         let (db, key) = key.filter(|(db, _)| *db < state.keyspace.max_databases()).unzip();
         self.requests.push(Found::of_key(db.unwrap_or_default(), key));
     }
@@ -242,7 +242,7 @@ impl Expected {
     /// Call this before each request runs. It prefetches only for the next few: the processor would forget the
     /// addresses of more pages before they are used.
     #[inline]
-    pub fn begin_next(&mut self, state: &State) {
+    pub(crate) fn begin_next(&mut self, state: &State) {
         if self.begun == self.fetched {
             if self.begun * 2 >= self.requests.len() {
                 self.requests.drain(..std::mem::take(&mut self.begun));

@@ -34,12 +34,12 @@ enum Parser {
 
 impl Reader {
     /// Whether the client speaks the binary protocol.
-    pub fn is_binary(&self) -> bool {
+    pub(crate) fn is_binary(&self) -> bool {
         matches!(self.parser, Parser::Binary(_))
     }
 
     /// The minimum number of bytes that an incomplete request still lacks.
-    pub fn missing(&self) -> usize {
+    pub(crate) fn missing(&self) -> usize {
         match &self.parser {
             Parser::Undecided => 0,
             Parser::Text(parser) => parser.missing(),

@@ -3,7 +3,6 @@
 use super::Worker;
 use crate::command::memcache;
 use crate::config::id;
-use crate::memory::Collector;
 use crate::process::{until_due, uptime_ns};
 use crate::state::State;
 use crate::state::clients::limits;
@@ -37,7 +36,7 @@ const CALM_TICKS: u64 = 3 * TICKS_PER_SECOND;
 
 /// Runs the housekeeping of `worker`, one of `workers`, for ever.
 pub async fn run(worker: Rc<Worker>, workers: usize) {
-    let (mut ticks, mut memory) = (0u64, Collector::default());
+    let mut ticks = 0u64;
     let (mut map_version, mut ageing) = (0, Ageing::default());
     let mut is_first = true;
     crate::memory::use_slack();
@@ -49,7 +48,6 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
         free_spare_undo_logs();
-        memory.look(state.stats.activity());
 
         if worker.index == 0 {
             state.size_slack();

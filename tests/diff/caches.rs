@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use shoal::engine::table;
+use shoal::internals::engine::table;
 use shoal_testkit::resp::{Client, PATIENCE};
 use shoal_testkit::{Server, Value, stalls};
 

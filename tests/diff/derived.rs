@@ -3,8 +3,8 @@
 
 use std::io;
 
-use shoal::engine::table;
-use shoal::engine::table::command::flag;
+use shoal::internals::engine::table;
+use shoal::internals::engine::table::command::flag;
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 

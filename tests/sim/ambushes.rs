@@ -5,7 +5,7 @@ use crate::network::{self, ConnId};
 use crate::sessions::Workload;
 use crate::world::{MS, World};
 use crate::{disks, faults};
-use shoal::state::transaction::{Ask, End};
+use shoal::internals::state::transaction::{Ask, End};
 
 /// How long a random ambush waits for its message before another one is drawn, in ns.
 const PATIENCE: u64 = 400 * MS;

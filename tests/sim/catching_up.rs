@@ -7,9 +7,9 @@ use crate::network::{Answer, Body, Heard};
 use crate::planted::Fault;
 use crate::world::{MS, Setting, World};
 use crate::{SETTLES_MS, checks, consensus, faults, leaving, lists, node, settle, sockets};
-use shoal::cluster::metadata::NodeId;
-use shoal::state::replication::Record;
-use shoal::state::replication::catch_up::{self, Query};
+use shoal::internals::cluster::metadata::NodeId;
+use shoal::internals::state::replication::Record;
+use shoal::internals::state::replication::catch_up::{self, Query};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the catch-ups of a run have been.

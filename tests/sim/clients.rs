@@ -5,7 +5,7 @@ use crate::history::{Call, Kind, Op};
 use crate::sockets;
 use crate::sockets::Said;
 use crate::world::{MS, Setting, World};
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 use std::collections::BTreeMap;
 
 /// Time in ns after which a client gives up waiting.

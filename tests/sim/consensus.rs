@@ -9,9 +9,9 @@
 use crate::network::{self, reaches};
 use crate::planted::Fault;
 use crate::world::{MS, World};
-use shoal::cluster::metadata::{Change, Metadata, NodeId, Outcome};
-use shoal::cluster::returning::admission;
-use shoal::ordered::VecSet;
+use shoal::internals::cluster::metadata::{Change, Metadata, NodeId, Outcome};
+use shoal::internals::cluster::returning::admission;
+use shoal::internals::ordered::VecSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

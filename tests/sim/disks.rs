@@ -6,10 +6,10 @@
 use crate::consensus::{self, Entry};
 use crate::world::{MS, World};
 use crate::{faults, network, node};
-use shoal::cluster::metadata::{Change, Member, NodeId};
-use shoal::cluster::returning::{self, Has, Holdings};
-use shoal::persistence::log::replay;
-use shoal::replication::reconciler::Inventory;
+use shoal::internals::cluster::metadata::{Change, Member, NodeId};
+use shoal::internals::cluster::returning::{self, Has, Holdings};
+use shoal::internals::persistence::log::replay;
+use shoal::internals::replication::reconciler::Inventory;
 
 /// Syncs the disk of a node; returns whether there was anything to sync.
 pub fn sync(w: &mut World, at: usize) -> bool {

@@ -5,8 +5,8 @@ use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
 use crate::{clocks, flapping, leaving, network, node, stories};
-use shoal::cluster::metadata::Change;
-use shoal::state::replication::completions::FOREIGN_BYTES;
+use shoal::internals::cluster::metadata::Change;
+use shoal::internals::state::replication::completions::FOREIGN_BYTES;
 use std::sync::Arc;
 
 /// Maximum number of nodes, including failed ones.

@@ -3,7 +3,7 @@
 use crate::consensus::Role;
 use crate::world::{MS, Setting, World};
 use crate::{SETTLES_MS, checks, clients, faults, seeds, settle, start};
-use shoal::cluster::probation;
+use shoal::internals::cluster::probation;
 use std::rc::Rc;
 
 /// Freezes node `at` so many `times`, each for longer than its lease.

@@ -9,8 +9,8 @@ use crate::sessions::{self, Session};
 use crate::sockets::Said;
 use crate::world::{Setting, World};
 use crate::{checks, sockets};
-use shoal::engine::client::Client;
-use shoal::engine::context::{Flow, Prefetched};
+use shoal::internals::engine::client::Client;
+use shoal::internals::engine::context::{Flow, Prefetched};
 use shoal_protocol::resp::{Output, OwnedArgs};
 use shoal_testkit::value;
 
@@ -104,7 +104,7 @@ fn a_flush_that_is_refused_removes_nothing() {
         client.peer_mut().expect("it acts for peers").cover = Some((0..2).collect());
         let flush = OwnedArgs::from_iter(["FLUSHALL"]);
         let flow = net.worker().with_site(&mut client, &mut Output::default(), |context| {
-            shoal::engine::call(context, flush.as_args(), &Prefetched::default())
+            shoal::internals::engine::call(context, flush.as_args(), &Prefetched::default())
         });
         assert!(flow == Flow::Next && client.is_refused(), "the other node serves the other partition");
     });

@@ -8,7 +8,7 @@ use crate::lists::{self, Request, name, new_element, perform};
 use crate::network;
 use crate::sessions::{self, Session};
 use crate::world::{MS, World};
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 
 /// How many lists are in use at a time, and how many of these are hot.
 const LISTS: usize = 24;

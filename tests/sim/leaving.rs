@@ -2,9 +2,9 @@
 
 use crate::world::{MS, World};
 use crate::{disks, node};
-use shoal::cluster::metadata::Change;
-use shoal::cluster::returning::Has;
-use shoal::persistence::simulated;
+use shoal::internals::cluster::metadata::Change;
+use shoal::internals::cluster::returning::Has;
+use shoal::internals::persistence::simulated;
 
 const LOOK: u64 = 10 * MS;
 

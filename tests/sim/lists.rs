@@ -12,7 +12,7 @@ use crate::histories::checker::{self, Element, End, Key, Operation, Outcome, Ste
 use crate::sessions::{self, Session};
 use crate::sockets::Said;
 use crate::world::World;
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 use shoal_testkit::{Value, value};
 
 /// How many lists are in use at a time, and after how many elements the oldest gives way: reads stay short.

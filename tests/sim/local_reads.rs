@@ -4,7 +4,7 @@ use crate::consensus::place;
 use crate::history::Call;
 use crate::world::{MS, Setting, World};
 use crate::{clients, faults, network};
-use shoal::cluster::metadata::Change;
+use shoal::internals::cluster::metadata::Change;
 
 /// A run in which few keys are read at many replicas.
 pub fn setting(seed: u64) -> Setting {

@@ -112,7 +112,7 @@ fn hash_seed() -> u64 {
 
 /// A world whose nodes have just started.
 fn start(setting: Setting, trace: Rc<RefCell<Trace>>) -> World {
-    shoal::store::hasher::seed([hash_seed(); 4]);
+    shoal::internals::store::hasher::seed([hash_seed(); 4]);
     let mut w = World::new(setting, trace);
     node::found(&mut w);
     for _ in 1..w.setting.nodes {

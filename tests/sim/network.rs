@@ -8,12 +8,12 @@
 use crate::links::{self, Packet};
 use crate::world::{MS, World};
 use bytes::Bytes;
-use shoal::cluster::lead::Asker;
-use shoal::cluster::metadata::{Change, Member, Outcome};
-use shoal::cluster::time::Reading;
-use shoal::replication::reconciler::{Position, Question};
-use shoal::state::replication::catch_up;
-use shoal::state::replication::{Acknowledgement, Record};
+use shoal::internals::cluster::lead::Asker;
+use shoal::internals::cluster::metadata::{Change, Member, Outcome};
+use shoal::internals::cluster::time::Reading;
+use shoal::internals::replication::reconciler::{Position, Question};
+use shoal::internals::state::replication::catch_up;
+use shoal::internals::state::replication::{Acknowledgement, Record};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;

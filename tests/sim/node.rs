@@ -9,18 +9,18 @@ use crate::process::{self, Process};
 use crate::sessions::Workload;
 use crate::streams::{self, Streams};
 use crate::world::{self, MS, World};
-use shoal::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
-use shoal::cluster::lease::LEASE_MS;
-use shoal::cluster::link::{Identity, VERSIONS};
-use shoal::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
-use shoal::cluster::time::Timekeeper;
 use shoal::config::Config;
-use shoal::ordered::VecSet;
-use shoal::persistence::simulated;
-use shoal::replication::follower;
-use shoal::replication::reconciler::{self, Action, Pace, Position, Question, Reason, Reconciler};
-use shoal::state::State;
-use shoal::state::cluster::Cluster;
+use shoal::internals::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
+use shoal::internals::cluster::lease::LEASE_MS;
+use shoal::internals::cluster::link::{Identity, VERSIONS};
+use shoal::internals::cluster::metadata::{Change, Member, NodeId, Outcome, Setting, Standing};
+use shoal::internals::cluster::time::Timekeeper;
+use shoal::internals::ordered::VecSet;
+use shoal::internals::persistence::simulated;
+use shoal::internals::replication::follower;
+use shoal::internals::replication::reconciler::{self, Action, Pace, Position, Question, Reason, Reconciler};
+use shoal::internals::state::State;
+use shoal::internals::state::cluster::Cluster;
 use shoal_testkit::TempDir;
 use shoal_testkit::operator::Cache;
 use std::collections::BTreeMap;
@@ -109,7 +109,7 @@ fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
         config.set(name, value).expect("a directive");
     }
     memory.inspect(|memory| memory.limit(&mut config));
-    let mut state = State::new(config, 1, shoal::command::server::acl::catalogue());
+    let mut state = State::new(config, 1, shoal::internals::command::server::acl::catalogue());
     if memory.is_some() {
         simulated::count_databases(&state);
     }
@@ -166,7 +166,7 @@ fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64)
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
     if w.setting.has_log() {
-        shoal::persistence::log::replay::restore(&state, &disk);
+        shoal::internals::persistence::log::replay::restore(&state, &disk);
     }
     if dir.is_some() {
         simulated::start(&state, CLUSTER, !is_new && !w.setting.has_log()).expect("a node starts");

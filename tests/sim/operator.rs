@@ -7,11 +7,11 @@ use crate::sockets;
 use crate::sockets::Said;
 use crate::world::{Setting, Trace, World};
 use crate::{consensus, faults, leaving, node, snapshots};
-use shoal::cluster::metadata::{Change, Standing};
-use shoal::ordered::VecSet;
-use shoal::persistence::simulated;
-use shoal::state::keyspace::partition::partition_of;
-use shoal::state::replication::Role;
+use shoal::internals::cluster::metadata::{Change, Standing};
+use shoal::internals::ordered::VecSet;
+use shoal::internals::persistence::simulated;
+use shoal::internals::state::keyspace::partition::partition_of;
+use shoal::internals::state::replication::Role;
 use shoal_testkit::operator::{self, Action, Cache, Copies, Outcome, Plan, Request, Site};
 use shoal_testkit::{Value, notation, value};
 use std::cell::RefCell;
@@ -54,7 +54,7 @@ impl Site for Simulated {
     }
 
     fn lease_ms(&self) -> u64 {
-        shoal::cluster::lease::LEASE_MS
+        shoal::internals::cluster::lease::LEASE_MS
     }
 
     fn can(&self, action: Action) -> bool {
@@ -149,7 +149,7 @@ impl Site for Simulated {
             "copies are missing",
         )?;
         let map = state.cluster.map();
-        let changes = shoal::cluster::plan::plan(&map, &VecSet::new());
+        let changes = shoal::internals::cluster::plan::plan(&map, &VecSet::new());
         expect(changes.is_empty() && map.moving() == 0, &format!("to be changed: {changes:?}"))
     }
 
@@ -219,7 +219,7 @@ impl Site for Simulated {
 
 /// Plays a plan with the delays and clocks of `seed`.
 fn play(seed: u64, plan: &Plan, trace: &Rc<RefCell<Trace>>) -> Outcome {
-    shoal::store::hasher::seed([crate::hash_seed(); 4]);
+    shoal::internals::store::hasher::seed([crate::hash_seed(); 4]);
     let setting = Setting {
         copies: 2,
         partitions: PARTITIONS,

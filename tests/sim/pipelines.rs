@@ -7,7 +7,7 @@ use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
 use crate::sockets::Said;
 use crate::world::World;
-use shoal::state::State;
+use shoal::internals::state::State;
 use std::collections::BTreeMap;
 
 const CLIENTS: usize = 4;

@@ -8,8 +8,8 @@ use crate::sockets::{self, Sockets};
 use crate::ways::Way;
 use crate::world::{MS, World};
 use crate::{checks, kernel, planted, streams};
-use shoal::node::simulated::{Counts, SimulatedWorker};
-use shoal::state::State;
+use shoal::internals::node::simulated::{Counts, SimulatedWorker};
+use shoal::internals::state::State;
 use std::sync::Arc;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 

@@ -4,7 +4,7 @@
 
 use crate::world::World;
 use crate::{checks, consensus};
-use shoal::persistence::simulated;
+use shoal::internals::persistence::simulated;
 
 /// Has all nodes save that node `at` knows to serve.
 pub fn save(w: &mut World, at: usize) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The clients' ends of their connections: they write requests, and read replies and pushes.
 
 use crate::world::{Then, World};
-use shoal::node::simulated::ProgramEnd;
+use shoal::internals::node::simulated::ProgramEnd;
 use shoal_protocol::resp::OwnedArgs;
 use shoal_testkit::{Value, value};
 use std::cell::RefCell;

@@ -4,7 +4,7 @@ use crate::consensus::place;
 use crate::history::Call;
 use crate::world::{MS, World};
 use crate::{checks, clients, faults, network, sockets};
-use shoal::cluster::metadata::{Assignment, Change};
+use shoal::internals::cluster::metadata::{Assignment, Change};
 
 /// How long a story waits for a new primary, in ns.
 const PATIENCE: u64 = 2500 * MS;

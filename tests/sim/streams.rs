@@ -6,10 +6,10 @@ use crate::node;
 use crate::planted::{self, Fault};
 use crate::world::{MS, World};
 use bytes::Bytes;
-use shoal::cluster::metadata::NodeId;
-use shoal::replication::follower::{Follower, Verdict};
-use shoal::state::replication::hints::{Hint, HintSender};
-use shoal::state::replication::{Acknowledgement, Record, Refused, ReplicationStream, effect};
+use shoal::internals::cluster::metadata::NodeId;
+use shoal::internals::replication::follower::{Follower, Verdict};
+use shoal::internals::state::replication::hints::{Hint, HintSender};
+use shoal::internals::state::replication::{Acknowledgement, Record, Refused, ReplicationStream, effect};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

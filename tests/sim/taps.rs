@@ -6,11 +6,11 @@ use crate::planted::{self, Fault};
 use crate::ways::Way;
 use crate::world::World;
 use crate::{ambushes, checks, faults, links};
-use shoal::cluster::link::{Bundle, Frame, frame};
-use shoal::node::simulated::{STRAYS, kind};
-use shoal::routing::header::{Kind, RequestHeader};
-use shoal::state::keyspace::partition::PartitionSet;
-use shoal::state::transaction::{Answer, Ask, Ballot, End, Status, Step};
+use shoal::internals::cluster::link::{Bundle, Frame, frame};
+use shoal::internals::node::simulated::{STRAYS, kind};
+use shoal::internals::routing::header::{Kind, RequestHeader};
+use shoal::internals::state::keyspace::partition::PartitionSet;
+use shoal::internals::state::transaction::{Answer, Ask, Ballot, End, Status, Step};
 use shoal_testkit::value;
 use std::collections::BTreeMap;
 

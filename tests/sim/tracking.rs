@@ -10,7 +10,7 @@ use crate::sessions::{self, Session};
 use crate::sockets::Said;
 use crate::world::World;
 use crate::{checks, expiry};
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 use std::collections::BTreeMap;
 
 const KEYS: usize = 6;

@@ -14,7 +14,7 @@ use crate::consensus::place;
 use crate::sockets::Said;
 use crate::world::{Setting, World};
 use crate::{checks, sessions};
-use shoal::state::keyspace::partition::{Partition, partition_of};
+use shoal::internals::state::keyspace::partition::{Partition, partition_of};
 
 const CLIENTS: usize = 3;
 /// The length of a number in a journal.

@@ -2,7 +2,7 @@
 
 use crate::consensus::place;
 use crate::sessions::Workload;
-use shoal::state::transaction::{Answer, Ask, End, Status, Values, Work};
+use shoal::internals::state::transaction::{Answer, Ask, End, Status, Values, Work};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {

@@ -20,7 +20,7 @@ use crate::sessions::{Sessions, Workload};
 use crate::tracking::Cache;
 use crate::transfers::Transfers;
 use crate::ways::Way;
-use shoal::state::sync::worker::become_worker;
+use shoal::internals::state::sync::worker::become_worker;
 use shoal_testkit::operator::Persistence;
 use std::cell::RefCell;
 use std::cmp::Reverse;

@@ -48,13 +48,13 @@ const KEPT: TableDefinition<&str, &[u8]> = TableDefinition::new("kept");
 
 /// The member that owns a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owner {
+pub(crate) struct Owner {
     /// The cluster's identifier; 0 while the cluster is being founded.
-    pub cluster: u64,
+    pub(crate) cluster: u64,
     /// The member's identifier.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// What the cluster's members prove to each other if no secret is configured.
-    pub key: u128,
+    pub(crate) key: u128,
 }
 
 impl Owner {
@@ -259,10 +259,10 @@ impl Disk {
 }
 
 /// The name of the file, in each node's own directory.
-pub const FILE_NAME: &str = "shoal-cluster.redb";
+pub(crate) const FILE_NAME: &str = "shoal-cluster.redb";
 
 /// The path of the file in `directory`.
-pub fn file_in(directory: &Path) -> PathBuf {
+pub(crate) fn file_in(directory: &Path) -> PathBuf {
     directory.join(FILE_NAME)
 }
 

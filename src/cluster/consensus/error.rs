@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Why the store cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// The file cannot be used.
     File {
         /// Its path.
@@ -68,7 +68,7 @@ impl std::error::Error for StoreError {
 
 /// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProposeError {
+pub(crate) enum ProposeError {
     /// This node is not the leader: the change was not proposed and never will be.
     NotLeader {
         /// The node that may be the leader.
@@ -100,7 +100,7 @@ impl std::error::Error for ProposeError {}
 
 /// Why this node could not prove that it leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConfirmError {
+pub(crate) enum ConfirmError {
     /// This node is not the leader.
     NotLeader {
         /// The node that may be the leader.

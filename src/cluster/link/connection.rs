@@ -12,13 +12,13 @@ use tokio::time::{Instant, timeout};
 /// A connection after its handshake. It begins a [`Link`](super::Link), or [continues](super::Steering) one.
 pub struct Connection {
     /// Its transport.
-    pub wire: Wire,
+    pub(crate) wire: Wire,
     /// The node at the other end.
-    pub peer: Peer,
+    pub(crate) peer: Peer,
     /// A random number that both sides know. A link is named after the connection that began it.
-    pub name: u64,
+    pub(crate) name: u64,
     /// Whether another node passes everything on.
-    pub is_relayed: bool,
+    pub(crate) is_relayed: bool,
     /// Whether this side has opened it.
     pub(crate) is_ours: bool,
     /// When its handshake began.
@@ -58,7 +58,7 @@ impl Connection {
 
     /// Sends `request` to the peer, which is to relay the connection, and performs the handshake with the node to
     /// which it passes everything on, within `limit`.
-    pub async fn extend(
+    pub(crate) async fn extend(
         mut self,
         request: &[u8],
         me: &Identity,

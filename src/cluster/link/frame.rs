@@ -9,17 +9,17 @@ use crate::memory::aside;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The size of a frame's header, in bytes.
-pub const HEADER: usize = 17;
+pub(crate) const HEADER: usize = 17;
 
 /// Frame kinds from here on may carry [`BULK_LIMIT`] bytes, lower ones [`CONTROL_LIMIT`].
-pub const FIRST_BULK_KIND: u8 = 128;
+pub(crate) const FIRST_BULK_KIND: u8 = 128;
 
 /// The largest payload of a control frame, in bytes.
-pub const CONTROL_LIMIT: usize = 1 << 20;
+pub(crate) const CONTROL_LIMIT: usize = 1 << 20;
 
 /// The largest payload of a bulk frame, in bytes: in effect, memory is the limit. One key may hold many
 /// gigabytes.
-pub const BULK_LIMIT: usize = 1 << 40;
+pub(crate) const BULK_LIMIT: usize = 1 << 40;
 
 /// The memory reserved at once for an incomplete frame, in bytes: a peer that announces more has to send this
 /// much first.
@@ -29,7 +29,7 @@ const ROOM: usize = 64 << 20;
 pub(super) const KEPT: usize = 1 << 20;
 
 /// Frame kinds from here on belong to the link itself.
-pub const FIRST_OWN_KIND: u8 = 0xf0;
+pub(crate) const FIRST_OWN_KIND: u8 = 0xf0;
 
 /// Asks the peer for a [`PONG`].
 pub(super) const PING: u8 = 0xf0;
@@ -64,9 +64,9 @@ pub struct Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge {
     /// Its kind.
-    pub kind: u8,
+    pub(crate) kind: u8,
     /// The announced payload, in bytes.
-    pub length: usize,
+    pub(crate) length: usize,
 }
 
 impl std::fmt::Display for TooLarge {
@@ -84,7 +84,7 @@ impl std::fmt::Display for TooLarge {
 impl std::error::Error for TooLarge {}
 
 /// The largest payload of a frame of this kind, in bytes.
-pub fn limit(kind: u8) -> usize {
+pub(crate) fn limit(kind: u8) -> usize {
     if kind >= FIRST_BULK_KIND { BULK_LIMIT } else { CONTROL_LIMIT }
 }
 
@@ -156,7 +156,7 @@ fn make_room(input: &mut BytesMut, whole: usize) {
 }
 
 /// The kinds and payloads of the complete frames in `input`, which stays as it is.
-pub fn peek(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+pub(crate) fn peek(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (length, kind, _) = header(input)?;
         let payload;

@@ -30,8 +30,8 @@ pub(super) struct Slot {
     /// The upper half of the ids of its requests.
     generation: u32,
     /// The position in the stream at which its request ends; the greatest number while parts of it are missing there.
-    pub end: u64,
-    pub veto: Option<Veto>,
+    pub(crate) end: u64,
+    pub(crate) veto: Option<Veto>,
     answer: Answer,
 }
 

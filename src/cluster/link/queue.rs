@@ -29,13 +29,13 @@ use tokio::sync::Notify;
 pub struct Limits {
     /// The number of bytes that may be queued before requests have to wait. Larger frames are sent one at a
     /// time, once half of the queue is free.
-    pub queue: usize,
+    pub(crate) queue: usize,
     /// The number of requests that may be pending.
-    pub in_flight: usize,
+    pub(crate) in_flight: usize,
     /// After this much silence, the peer is pinged.
-    pub ping: Duration,
+    pub(crate) ping: Duration,
     /// After this much silence, the link ends. A peer whose thread is busy for that long counts as silent.
-    pub silence: Duration,
+    pub(crate) silence: Duration,
 }
 
 impl Default for Limits {
@@ -66,7 +66,7 @@ pub enum CallError {
 
 impl CallError {
     /// Whether it is certain that the peer did not carry the request out.
-    pub fn is_harmless(&self) -> bool {
+    pub(crate) fn is_harmless(&self) -> bool {
         !matches!(self, CallError::Unknown(_))
     }
 }
@@ -153,24 +153,24 @@ impl Sender {
     }
 
     /// The node at the other end.
-    pub fn peer(&self) -> &Peer {
+    pub(crate) fn peer(&self) -> &Peer {
         &self.shared.peer
     }
 
     /// Whether `other` is a sender for the same link.
-    pub fn is_same(&self, other: &Sender) -> bool {
+    pub(crate) fn is_same(&self, other: &Sender) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     /// Queues a request at once, in the order of the calls; the [`Reply`] yields the answer. `kind` must be
     /// below [`FIRST_OWN_KIND`]. Never fails with [`CallError::Unknown`] or [`CallError::Refused`].
-    pub fn try_request(&self, kind: u8, payload: &[u8]) -> Result<Reply, CallError> {
+    pub(crate) fn try_request(&self, kind: u8, payload: &[u8]) -> Result<Reply, CallError> {
         self.try_request_with(kind, payload.len(), |out| out.extend_from_slice(payload))
     }
 
     /// Queues a request like [`Sender::try_request`], with a payload of about `size` bytes that `fill`
     /// appends to the output. `fill` must only append, and runs under the link's lock.
-    pub fn try_request_with(
+    pub(crate) fn try_request_with(
         &self,
         kind: u8,
         size: usize,
@@ -255,7 +255,7 @@ impl Sender {
     }
 
     /// Sends a request, waiting for space in the queue if necessary, and returns the answer.
-    pub async fn request(&self, kind: u8, payload: &[u8]) -> Result<Bytes, CallError> {
+    pub(crate) async fn request(&self, kind: u8, payload: &[u8]) -> Result<Bytes, CallError> {
         loop {
             match self.try_request(kind, payload) {
                 Ok(reply) => return reply.await,
@@ -266,7 +266,7 @@ impl Sender {
     }
 
     /// Queues a message without an answer; whether it arrives stays unknown.
-    pub fn try_send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
+    pub(crate) fn try_send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
         debug_assert!(kind < FIRST_OWN_KIND, "kind {kind} belongs to the link");
         let mut state = self.shared.state.lock();
         self.shared.check_room(&state, payload.len(), false)?;
@@ -278,7 +278,7 @@ impl Sender {
     }
 
     /// Queues a message without an answer, waiting for space in the queue if necessary.
-    pub async fn send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
+    pub(crate) async fn send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
         loop {
             match self.try_send(kind, payload) {
                 Err(CallError::Full) => self.room(payload.len(), false).await,
@@ -290,7 +290,7 @@ impl Sender {
     /// Answers the peer's request `id`; does nothing if `id` is 0 or the link has ended. Never waits: while
     /// unread answers pile up, no more of the peer's requests are handled. An answer that is too large for a
     /// frame is reported as lost, as by [`Sender::lose`].
-    pub fn reply(&self, id: u64, payload: &[u8]) {
+    pub(crate) fn reply(&self, id: u64, payload: &[u8]) {
         if payload.len() >= LARGE_BYTES {
             return self.reply_from(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
         }
@@ -346,17 +346,17 @@ impl Sender {
 
     /// Answers like [`Sender::reply`], with a payload that `fill` appends to the output. `fill` must only
     /// append, and runs under the link's lock.
-    pub fn reply_with(&self, id: u64, fill: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn reply_with(&self, id: u64, fill: impl FnOnce(&mut Vec<u8>)) {
         self.answer(REPLY, id, fill);
     }
 
     /// Tells the peer that its request `id` was not carried out, and why.
-    pub fn refuse(&self, id: u64, why: &str) {
+    pub(crate) fn refuse(&self, id: u64, why: &str) {
         self.answer(REFUSAL, id, |out| out.extend_from_slice(why.as_bytes()));
     }
 
     /// Tells the peer that the outcome of its request `id` is unknown and will stay so.
-    pub fn lose(&self, id: u64) {
+    pub(crate) fn lose(&self, id: u64) {
         self.answer(LOST, id, |_| {});
     }
 
@@ -394,12 +394,12 @@ impl Sender {
     }
 
     /// Closes the link from this side: pending requests fail at once.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.shared.close(LinkError::Closed);
     }
 
     /// The reason why the link has ended; `None` if it has not.
-    pub fn closed(&self) -> Option<Arc<LinkError>> {
+    pub(crate) fn closed(&self) -> Option<Arc<LinkError>> {
         self.shared.state.lock().closed.clone()
     }
 
@@ -416,12 +416,12 @@ impl Sender {
     }
 
     /// The number of pending requests.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.shared.state.lock().pending.len()
     }
 
     /// The number of bytes that wait to be sent.
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.shared.state.lock().backlog()
     }
 

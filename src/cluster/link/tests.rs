@@ -17,7 +17,7 @@ const BULK_ECHO: u8 = 200;
 
 impl Link {
     /// Connects to the node that listens at `address` and completes the handshake within `limit`.
-    pub async fn connect(
+    pub(crate) async fn connect(
         address: impl tokio::net::ToSocketAddrs,
         me: &Identity,
         limits: Limits,
@@ -28,7 +28,7 @@ impl Link {
     }
 
     /// Completes the handshake as the listening side within `limit`.
-    pub async fn accept(
+    pub(crate) async fn accept(
         stream: TcpStream,
         me: &Identity,
         limits: Limits,

@@ -18,14 +18,14 @@ pub(super) const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Clone)]
 pub struct Tls {
     /// For links that other nodes open.
-    pub acceptor: TlsAcceptor,
+    pub(crate) acceptor: TlsAcceptor,
     /// For links that this node opens. It must not check the name in a certificate: nodes prove their
     /// identity in the link's own handshake.
-    pub connector: TlsConnector,
+    pub(crate) connector: TlsConnector,
 }
 
 /// A connection between nodes.
-pub enum Wire {
+pub(crate) enum Wire {
     /// An unencrypted connection.
     Plain(TcpStream),
     /// A connection encrypted by TLS.
@@ -36,21 +36,21 @@ pub enum Wire {
 
 impl Wire {
     /// Sets up the connecting side; encrypts if there is `tls`.
-    pub async fn connect(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
+    pub(crate) async fn connect(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
         let Some(tls) = tls else { return Ok(Wire::Plain(stream)) };
         let nobody = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         Ok(Wire::Tls(Box::new(tls.connector.connect(nobody, stream).await?.into())))
     }
 
     /// Sets up the listening side; encrypts if there is `tls`.
-    pub async fn accept(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
+    pub(crate) async fn accept(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
         let Some(tls) = tls else { return Ok(Wire::Plain(stream)) };
         Ok(Wire::Tls(Box::new(tls.acceptor.accept(stream).await?.into())))
     }
 
     /// For how long the peer's machine has confirmed nothing, although it was sent something; zero if nothing is
     /// unconfirmed. A machine confirms what it receives even if the process that should read it is stopped.
-    pub fn unconfirmed_for(&self) -> Duration {
+    pub(crate) fn unconfirmed_for(&self) -> Duration {
         self.socket().map_or(Duration::ZERO, os::unconfirmed_for)
     }
 

@@ -159,7 +159,7 @@ pub enum Change {
 
 impl Change {
     /// Its approximate size in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Change::Set(settings) => size_of_settings(settings),
             Change::Once { change, .. } => change.size(),
@@ -185,7 +185,7 @@ impl Change {
 }
 
 /// The approximate size of settings in bytes.
-pub fn size_of_settings(settings: &Settings) -> usize {
+pub(crate) fn size_of_settings(settings: &Settings) -> usize {
     settings.iter().map(|(_, value)| value.as_ref().map_or(0, Vec::len) + 64).sum()
 }
 

@@ -37,7 +37,7 @@ enum NodeAction {
 }
 
 /// CLUSTER DRAIN node [DRYRUN | CANCEL]
-pub fn drain(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn drain(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[2], false, order_drain)
 }
 
@@ -67,7 +67,7 @@ fn order_drain(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<
 }
 
 /// CLUSTER MOVE first-last node [DRYRUN]
-pub fn r#move(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn r#move(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[3], false, order_move)
 }
 
@@ -82,7 +82,7 @@ fn order_move(_: &Cluster, map: &Metadata, node: NodeId, args: Args) -> Result<N
 }
 
 /// CLUSTER REBALANCE [DRYRUN]
-pub fn rebalance(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn rebalance(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let map = map(cx)?;
     let change = Change::Pin { partitions: (0..=u8::MAX).collect(), node: None };
     if dry_run(args, 2)? { tell_forecast(cx, &map, change) } else { propose(cx, args, change) }
@@ -91,7 +91,7 @@ pub fn rebalance(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// CLUSTER FAILOVER [FORCE | TAKEOVER]: this node takes over the partitions of which it has copies. The
 /// options have no effect: the partitions of a failed node are taken over automatically, before an
 /// administrator could react.
-pub fn failover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn failover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let is_known = |word: &[u8]| parse::is(word, "force") || parse::is(word, "takeover");
     if args.len() > 3 || args.get(2).is_some_and(|word| !is_known(word)) {
         return Err(error::SYNTAX);
@@ -108,7 +108,7 @@ pub fn failover(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// CLUSTER FORGET node [FORCE]. With FORCE, data that only this node had is given up, and its partitions
 /// start empty on other nodes.
-pub fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn forget(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     about_node(cx, args, &args[2], true, order_forget)
 }
 
@@ -206,14 +206,14 @@ const IS_UP: &str = "ERR that node is up: empty it by CLUSTER DRAIN and stop it 
 /// CLUSTER RESET [HARD | SOFT]
 ///
 /// Always fails: a node that left on its own would still be counted as a voter by the others.
-pub fn reset(_: &mut Cx, _: Args) -> Result<(), CmdError> {
+pub(crate) fn reset(_: &mut Cx, _: Args) -> Result<(), CmdError> {
     Err(CmdError::new(
         "ERR CLUSTER RESET is not supported: empty the node by CLUSTER DRAIN, stop it, and CLUSTER FORGET it elsewhere",
     ))
 }
 
 /// CLUSTER COPIES count
-pub fn copies(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn copies(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let serving_nodes = map(cx)?.serving_nodes().count();
     let copies = parse::int(&args[2])?;
     match usize::try_from(copies) {

@@ -26,7 +26,7 @@ const REPLICAOF: crate::engine::table::command::Flags =
     flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE, flag::NO_ASYNC_LOADING]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("failover", -1, Group::Server, failover)
         .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::STALE]))
         .doc(
@@ -79,17 +79,17 @@ pub const COMMANDS: &[Command] = &[
 /// A node that holds copies of partitions served by this node.
 pub struct Follower {
     /// The id of the node.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The replication stream to the node.
-    pub stream: Arc<ReplicationStream>,
+    pub(crate) stream: Arc<ReplicationStream>,
     /// Number of partitions whose copy is complete.
-    pub in_sync: usize,
+    pub(crate) in_sync: usize,
     /// Number of partitions that are being copied.
-    pub joining: usize,
+    pub(crate) joining: usize,
 }
 
 /// The nodes that hold copies of partitions served by this node. Visits all partitions.
-pub fn followers(cx: &mut Cx) -> Vec<Follower> {
+pub(crate) fn followers(cx: &mut Cx) -> Vec<Follower> {
     let mut all: Vec<Follower> = Vec::new();
     if !cx.state.cluster.is_on() {
         return all;
@@ -126,22 +126,22 @@ fn copies(cx: &mut Cx) -> usize {
 /// A follower, described like a replica in Redis.
 pub struct Replica {
     /// The host for clients.
-    pub host: String,
+    pub(crate) host: String,
     /// The port for RESP.
-    pub port: u16,
+    pub(crate) port: u16,
     /// Whether its copies of all partitions are complete.
-    pub is_online: bool,
+    pub(crate) is_online: bool,
     /// Number of records it has received, on the same scale as [`offset`].
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Whether it has not yet acknowledged all records.
-    pub is_behind: bool,
+    pub(crate) is_behind: bool,
 }
 
 /// The nodes that hold copies of partitions served by this node, described like replicas in Redis. Their
 /// number is limited to the copies that every key has, because clients use it as the argument of WAIT. Empty
 /// if the cluster presents itself as a single server: a client that connected to such a replica would find a
 /// master that has this node as its replica.
-pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
+pub(crate) fn replicas(cx: &mut Cx) -> Vec<Replica> {
     if !super::is_shown(cx.state) {
         return Vec::new();
     }
@@ -176,7 +176,7 @@ pub fn replicas(cx: &mut Cx) -> Vec<Replica> {
 
 /// The replication offset of this node. Its difference from a replica's offset is the number of records that
 /// the replica is missing.
-pub fn offset(replicas: &[Replica]) -> u64 {
+pub(crate) fn offset(replicas: &[Replica]) -> u64 {
     replicas.iter().map(|replica| replica.offset).max().unwrap_or(0)
 }
 

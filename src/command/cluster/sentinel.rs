@@ -40,7 +40,7 @@ const fn admin(name: &'static str, arity: i32, run: crate::engine::table::comman
 const REFUSES: &str = "Refuses: nodes monitor only each other.";
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, container)
+pub(crate) const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, container)
     .fact(Fact::OfSentinel)
     .doc("2.8.4", "", "A container for Redis Sentinel commands.")
     .subcommands(&[
@@ -134,7 +134,7 @@ pub const COMMANDS: &[Command] = &[command("sentinel", -2, Group::Sentinel, cont
     ])];
 
 /// The names by which clients find this node.
-pub fn names(state: &State) -> Vec<String> {
+pub(crate) fn names(state: &State) -> Vec<String> {
     state.config.text(id::SENTINEL_MASTER_NAMES).split(' ').map(str::to_string).collect()
 }
 

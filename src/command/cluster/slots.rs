@@ -20,7 +20,7 @@ const BAD_SLOT: CmdError = CmdError::new("ERR Invalid or out of range slot");
 const DISABLED: CmdError = CmdError::new("ERR This instance has cluster support disabled");
 
 /// CLUSTER COUNTKEYSINSLOT slot
-pub fn countkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn countkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let wanted = parse::int(&args[2])?;
     let wanted = u16::try_from(wanted).ok().filter(|slot| *slot < SLOTS);
     let wanted = wanted.ok_or(CmdError::new("ERR Invalid slot"))?;
@@ -30,7 +30,7 @@ pub fn countkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// CLUSTER GETKEYSINSLOT slot count
-pub fn getkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn getkeysinslot(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let (wanted, count) = (parse::int(&args[2])?, parse::int(&args[3])?);
     let wanted = u16::try_from(wanted).ok().filter(|slot| *slot < SLOTS);
     let (Some(wanted), Ok(count)) = (wanted, usize::try_from(count)) else {
@@ -57,7 +57,7 @@ fn partition_of_slot(slot: u16) -> u8 {
 }
 
 /// Parses a slot number.
-pub fn parse_slot(arg: &[u8]) -> Result<u16, CmdError> {
+pub(crate) fn parse_slot(arg: &[u8]) -> Result<u16, CmdError> {
     let number = parse::int(arg).ok().and_then(|number| u16::try_from(number).ok());
     number.filter(|slot| *slot < SLOTS).ok_or(BAD_SLOT)
 }
@@ -69,7 +69,7 @@ pub(crate) fn check_enabled(cx: &Cx) -> Result<(), CmdError> {
 
 /// CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot, or CLUSTER SLOT-STATS ORDERBY metric [LIMIT limit] [ASC
 /// | DESC]
-pub fn slot_stats(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn slot_stats(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_enabled(cx)?;
     if is(&args[2], "slotsrange") && args.len() == 5 {
         let (first, last) = (parse_slot(&args[3])?, parse_slot(&args[4])?);
@@ -166,7 +166,7 @@ fn write_stats(out: &mut Output, counts: &[(u16, i64)]) {
 }
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
-pub fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     check_enabled(cx)?;
     let (mut wanted_type, mut wanted_slot) = (None, None);
     let options = scan::Options::parse(args, 2, |args, at| {

@@ -16,23 +16,23 @@ use crate::text::address::Address;
 #[derive(Clone)]
 pub struct Place {
     /// The node id in the metadata; 0 for a standalone node.
-    pub id: NodeId,
+    pub(crate) id: NodeId,
     /// The node name: 40 hexadecimal digits.
-    pub name: String,
+    pub(crate) name: String,
     /// The host for clients.
-    pub host: String,
+    pub(crate) host: String,
     /// The name that it announces beside that.
     pub(crate) hostname: Option<String>,
     /// The port for RESP; the TLS port if the client connected over TLS.
-    pub port: i64,
+    pub(crate) port: i64,
     /// The port for RESP over TLS; 0 for none.
-    pub tls_port: i64,
+    pub(crate) tls_port: i64,
     /// The port for other nodes.
-    pub bus: i64,
+    pub(crate) bus: i64,
     /// Whether the node is considered up.
-    pub is_up: bool,
+    pub(crate) is_up: bool,
     /// Whether the node is unreachable, but the cluster cannot agree on that.
-    pub is_doubted: bool,
+    pub(crate) is_doubted: bool,
 }
 
 impl Place {
@@ -43,7 +43,7 @@ impl Place {
     }
 
     /// The failure flag and the link state for CLUSTER NODES.
-    pub fn health(&self) -> (&'static str, &'static str) {
+    pub(crate) fn health(&self) -> (&'static str, &'static str) {
         match (self.is_up, self.is_doubted) {
             (false, _) => (",fail", "disconnected"),
             (true, true) => (",fail?", "disconnected"),
@@ -56,26 +56,26 @@ impl Place {
 #[derive(Clone)]
 pub struct Range {
     /// The first slot.
-    pub first: u16,
+    pub(crate) first: u16,
     /// The last slot, inclusive.
-    pub last: u16,
+    pub(crate) last: u16,
     /// The highest epoch of the partitions.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The nodes with complete copies, the one to ask first.
-    pub holders: Vec<NodeId>,
+    pub(crate) holders: Vec<NodeId>,
 }
 
 /// A snapshot of the cluster.
-pub struct View {
+pub(crate) struct View {
     /// The node that runs the command.
-    pub me: NodeId,
+    pub(crate) me: NodeId,
     /// All nodes.
-    pub places: Vec<Place>,
+    pub(crate) places: Vec<Place>,
     /// All slots.
-    pub ranges: Vec<Range>,
+    pub(crate) ranges: Vec<Range>,
     /// Whether this node currently serves requests. Without contact to a leader it does not, whatever the map
     /// says.
-    pub is_leased: bool,
+    pub(crate) is_leased: bool,
 }
 
 impl View {
@@ -85,7 +85,7 @@ impl View {
     }
 
     /// The cluster as known to the node that runs the command, with the addresses that are announced for its client.
-    pub fn of(cx: &Cx) -> View {
+    pub(crate) fn of(cx: &Cx) -> View {
         let (mut view, map) = (View::with_usual_addresses(cx), cx.state.cluster.map());
         let addresses = Addresses { state: cx.state, map: &map, approach: Approach::of(&cx.client.shared) };
         for place in &mut view.places {
@@ -171,12 +171,12 @@ impl View {
     }
 
     /// The node with this id.
-    pub fn place(&self, id: NodeId) -> Option<&Place> {
+    pub(crate) fn place(&self, id: NodeId) -> Option<&Place> {
         self.places.iter().find(|place| place.id == id)
     }
 
     /// The slots served by `node` in as few ranges as possible: first, last, epoch.
-    pub fn served_by(&self, node: NodeId) -> Vec<(u16, u16, u64)> {
+    pub(crate) fn served_by(&self, node: NodeId) -> Vec<(u16, u16, u64)> {
         let mut served: Vec<(u16, u16, u64)> = Vec::new();
         for range in self.ranges.iter().filter(|range| range.holders.first() == Some(&node)) {
             match served.last_mut() {
@@ -191,14 +191,14 @@ impl View {
 }
 
 /// The name of a cluster node: 40 hexadecimal digits.
-pub fn name_of(id: NodeId) -> String {
+pub(crate) fn name_of(id: NodeId) -> String {
     format!("{id:040x}")
 }
 
 /// Finds a member by name, with or without leading zeros, or by client address. A node that has lost its
 /// `dir` returns with a new name at the same address. Of several members with the same address, one that is
 /// up is preferred, or with `is_gone` one that is down.
-pub fn find_one(map: &Metadata, name: &[u8], is_gone: bool) -> Result<NodeId, CmdError> {
+pub(crate) fn find_one(map: &Metadata, name: &[u8], is_gone: bool) -> Result<NodeId, CmdError> {
     let text = String::from_utf8_lossy(name);
     let by_address = |member: &&Member| member.address() == text;
     let by_name = || match text.len() {
@@ -211,20 +211,15 @@ pub fn find_one(map: &Metadata, name: &[u8], is_gone: bool) -> Result<NodeId, Cm
     found.ok_or_else(|| CmdError::with(format!("ERR Unknown node {text}")))
 }
 
-/// Finds a member like [`find_one`], preferring one that is up.
-pub fn find(map: &Metadata, name: &[u8]) -> Result<NodeId, CmdError> {
-    find_one(map, name, false)
-}
-
 /// The first and the last slot of a partition.
-pub fn slots_of(partition: u8) -> (u16, u16) {
+pub(crate) fn slots_of(partition: u8) -> (u16, u16) {
     let first = u16::from(partition) * SLOTS_PER_PARTITION;
     (first, first + SLOTS_PER_PARTITION - 1)
 }
 
 /// Formats slots in as few ranges as possible, for example `0-127 256-319`. The partitions must be in
 /// ascending order.
-pub fn slots_text(partitions: impl IntoIterator<Item = u8>) -> String {
+pub(crate) fn slots_text(partitions: impl IntoIterator<Item = u8>) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for (first, last) in partitions.into_iter().map(slots_of) {
         match ranges.last_mut() {

@@ -31,7 +31,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, container).fact(Fact::OfSentinel).fact(Fact::KeepsCaching)
+pub(crate) const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, container).fact(Fact::OfSentinel).fact(Fact::KeepsCaching)
     .doc("2.4.0", "", "A container for client connection commands.")
     .subcommands(&[
         sub("client|caching", 3, tracking::caching).flags(OWN).doc(

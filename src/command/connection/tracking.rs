@@ -198,7 +198,7 @@ pub fn stop(state: &State, client: &mut Client) {
 }
 
 /// CLIENT CACHING <YES | NO>
-pub fn caching(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn caching(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let Some(tracked) = &mut cx.client.tracking else {
         return Err(CmdError::new(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -224,14 +224,14 @@ pub fn caching(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// CLIENT GETREDIR
-pub fn getredir(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+pub(crate) fn getredir(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let redirect = cx.client.tracking.as_ref().map(|tracked| tracked.tracker.redirect.as_ref());
     cx.out.int(redirect.map_or(-1, |to| to.map_or(0, |to| to.id() as i64)));
     Ok(())
 }
 
 /// CLIENT TRACKINGINFO
-pub fn trackinginfo(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
+pub(crate) fn trackinginfo(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut flags: Vec<&str> = Vec::new();
     match &cx.client.tracking {
         None => flags.push("off"),
@@ -265,7 +265,7 @@ pub fn trackinginfo(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// Tracks the keys of a request before it is forwarded to another node. The caller must not hold a partition.
-pub fn remember_elsewhere(state: &State, tracker: &Arc<Tracker>, request: Args) {
+pub(crate) fn remember_elsewhere(state: &State, tracker: &Arc<Tracker>, request: Args) {
     let Ok(row) = crate::engine::table::find(request) else { return };
     // A script may read any of its keys.
     if row.command.flags.any(flag::READONLY | flag::SCRIPT) {

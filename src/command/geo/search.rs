@@ -37,7 +37,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("georadius", -6, georadius).inspect(&BY_POINT).in_resp3(&ReplyShape::PLACES)
         .flags(WRITE)
         .keys(spec::GEO_STORE_BY_POINT)

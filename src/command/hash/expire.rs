@@ -22,7 +22,7 @@ const READ: Flags = flags([flag::READONLY, flag::FAST]);
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("hexpire", -6, Group::Hash, hexpire).inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Seconds))).fact(Fact::MayGrow).exports(ForFollowers::Fields { step: 1 }).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
         "7.4.0",
         "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",

@@ -66,10 +66,10 @@ const DEBUG: &[Command] = &[
 /// How a command that reads `key [path]` replies if it finds nothing. `None` stands for null.
 pub(super) struct Query {
     /// The only type that it takes, and the error if a legacy path leads to another.
-    pub only: Option<(Kind, CmdError)>,
-    pub no_key: Option<CmdError>,
-    pub legacy_no_key: Option<CmdError>,
-    pub legacy_no_match: Option<CmdError>,
+    pub(crate) only: Option<(Kind, CmdError)>,
+    pub(crate) no_key: Option<CmdError>,
+    pub(crate) legacy_no_key: Option<CmdError>,
+    pub(crate) legacy_no_match: Option<CmdError>,
 }
 
 impl Query {
@@ -78,7 +78,7 @@ impl Query {
         Query { only: None, no_key: Some(NO_KEY), legacy_no_key: None, legacy_no_match: Some(NO_PATH) };
 
     /// Has `write` reply for each match.
-    pub fn run(
+    pub(crate) fn run(
         self,
         cx: &mut Cx,
         args: Args,

@@ -56,53 +56,53 @@ pub(super) fn select<'a>(
 /// The memory and the work that a write may take.
 pub(super) struct Room {
     has_any_memory: bool,
-    pub budget: Budget,
+    pub(crate) budget: Budget,
 }
 
 impl Room {
     /// For a write that has not run anywhere yet.
-    pub fn of_client() -> Room {
+    pub(crate) fn of_client() -> Room {
         Room { has_any_memory: false, budget: Budget::of_write() }
     }
 
-    pub fn of(keys: &Keys) -> Room {
+    pub(crate) fn of(keys: &Keys) -> Room {
         let has_run = keys.is_replaying() || keys.is_importing();
         let budget = if has_run { Budget::unlimited() } else { Budget::of_write() };
         Room { has_any_memory: keys.is_replaying(), budget }
     }
 
     /// For a write to one `document`, and the path with this `text`.
-    pub fn with_path(keys: &Keys, document: &Json, text: &[u8]) -> Result<(Room, Path), CmdError> {
+    pub(crate) fn with_path(keys: &Keys, document: &Json, text: &[u8]) -> Result<(Room, Path), CmdError> {
         let mut room = Room::of(keys);
         room.budget.add(document);
         let path = room.parse(text)?;
         Ok((room, path))
     }
 
-    pub fn parse(&mut self, path: &[u8]) -> Result<Path, CmdError> {
+    pub(crate) fn parse(&mut self, path: &[u8]) -> Result<Path, CmdError> {
         Ok(Path::parse_within(path, &mut self.budget)?)
     }
 
-    pub fn check(&self, bytes: usize) -> Result<(), CmdError> {
+    pub(crate) fn check(&self, bytes: usize) -> Result<(), CmdError> {
         if self.has_any_memory || may_take(bytes) { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }
 }
 
 /// A match that may be changed.
 pub(super) struct Target {
-    pub place: SmallVec<[usize; 4]>,
-    pub kind: Kind,
+    pub(crate) place: SmallVec<[usize; 4]>,
+    pub(crate) kind: Kind,
     /// Whether it is an array or object with items, or a number other than 0.
-    pub can_be_cleared: bool,
+    pub(crate) can_be_cleared: bool,
 }
 
 /// The matches of a path for a write.
 pub(super) struct Targets {
-    pub all: Vec<Target>,
+    pub(crate) all: Vec<Target>,
 }
 
 impl Targets {
-    pub fn find(room: &mut Room, document: &Json, path: &Path) -> Result<Targets, CmdError> {
+    pub(crate) fn find(room: &mut Room, document: &Json, path: &Path) -> Result<Targets, CmdError> {
         let (mut all, mut bytes, mut fits) = (Vec::new(), 0, true);
         path.visit(document, &mut room.budget, |node, place| {
             let can_be_cleared = node.as_f64().map_or(node.items().len() > 0, |number| number != 0.0);
@@ -118,13 +118,18 @@ impl Targets {
     }
 
     /// Keeps each place once, and none that lies within another. They are then in the order of the document.
-    pub fn keep_outermost(&mut self) {
+    pub(crate) fn keep_outermost(&mut self) {
         self.all.sort_unstable_by(|a, b| a.place.cmp(&b.place));
         self.all.dedup_by(|later, kept| later.place.starts_with(&kept.place));
     }
 
     /// Checks that `values` can be put in place of each target, or else into each of the kind `within`.
-    pub fn admit(&self, room: &mut Room, values: &[Json], within: Option<Kind>) -> Result<(), CmdError> {
+    pub(crate) fn admit(
+        &self,
+        room: &mut Room,
+        values: &[Json],
+        within: Option<Kind>,
+    ) -> Result<(), CmdError> {
         let targets = self.all.iter().filter(|target| within.is_none_or(|kind| kind == target.kind));
         let levels = usize::from(matches!(within, Some(Kind::Array | Kind::Object)))
             + values.iter().map(|value| value.root().depth()).max().unwrap_or(0);
@@ -147,7 +152,7 @@ pub(super) enum Rank<'a> {
 }
 
 impl Rank<'_> {
-    pub fn of(parent: Node<'_>, position: usize) -> Rank<'_> {
+    pub(crate) fn of(parent: Node<'_>, position: usize) -> Rank<'_> {
         match parent.item(position).and_then(|item| item.name?.as_bytes()) {
             Some(name) => parse_u64(&name).map_or(Rank::Name(name), |number| Rank::Number(Reverse(number))),
             None => Rank::Number(Reverse(position as u64)),
@@ -170,8 +175,8 @@ impl Rank<'_> {
 pub(super) struct Change<'a> {
     key: &'a [u8],
     document: Json,
-    pub targets: Targets,
-    pub room: Room,
+    pub(crate) targets: Targets,
+    pub(crate) room: Room,
     kinds: &'static [Kind],
     is_legacy: bool,
     /// The target whose result a legacy path gives.
@@ -179,7 +184,7 @@ pub(super) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    pub fn new(
+    pub(crate) fn new(
         keys: &mut Keys,
         key: &'a [u8],
         path: &[u8],
@@ -199,7 +204,7 @@ impl<'a> Change<'a> {
     }
 
     /// For the commands that move elements: Redis sorts their matches, so another one is the last.
-    pub fn sorted(mut self) -> Change<'a> {
+    pub(crate) fn sorted(mut self) -> Change<'a> {
         if self.is_legacy {
             let root = self.document.root();
             let last = self.fitting().max_by(|(_, a), (_, b)| Rank::compare(root, a, b));
@@ -209,7 +214,7 @@ impl<'a> Change<'a> {
     }
 
     /// Replaces each match by what `change` makes of it, if anything, and stores the document.
-    pub fn apply<T>(
+    pub(crate) fn apply<T>(
         self,
         cx: &mut Cx,
         mut change: impl FnMut(Node) -> Result<(Option<Json>, T), CmdError>,
@@ -239,14 +244,14 @@ impl<'a> Change<'a> {
 
 /// What a [`Change`] has given for each match; `None` for one of another type.
 pub(super) struct Results<T> {
-    pub each: Vec<Option<T>>,
-    pub is_legacy: bool,
+    pub(crate) each: Vec<Option<T>>,
+    pub(crate) is_legacy: bool,
     last: Option<usize>,
 }
 
 impl<T> Results<T> {
     /// Replies with the last result for a legacy path, for which it is an error to have `none`; else with all.
-    pub fn reply(
+    pub(crate) fn reply(
         mut self,
         out: &mut Output,
         none: CmdError,

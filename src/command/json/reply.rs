@@ -83,7 +83,7 @@ pub(super) enum Format {
 
 impl Format {
     /// Parses the word after FORMAT. The commands differ in their name for `text`.
-    pub fn parse(word: &[u8], text: &[u8]) -> Result<Format, CmdError> {
+    pub(crate) fn parse(word: &[u8], text: &[u8]) -> Result<Format, CmdError> {
         match word {
             b"EXPAND" => Ok(Format::Expanded),
             b"EXPAND1" => Ok(Format::Scalars),
@@ -92,7 +92,7 @@ impl Format {
         }
     }
 
-    pub fn write(self, out: &mut Output, value: Node, style: &Style) -> Result<(), CmdError> {
+    pub(crate) fn write(self, out: &mut Output, value: Node, style: &Style) -> Result<(), CmdError> {
         let is_true = value.as_bool() == Some(true);
         match (self, value.kind()) {
             (Format::Text, _) | (Format::Scalars, Kind::String | Kind::Array | Kind::Object) => {

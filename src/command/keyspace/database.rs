@@ -24,7 +24,7 @@ use crate::engine::table::inspect::Inspect;
 use crate::engine::table::needs::partitions;
 use crate::state::State;
 use crate::state::keyspace::events::silently;
-use crate::state::keyspace::partition::{PARTITIONS, Sharding};
+use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::replication::exported::Whole;
 use crate::state::warm::listing::{Extent, Query};
 use crate::store::db::Db;
@@ -42,7 +42,7 @@ const REMAINS_PER_STEP: usize = 8;
 const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("dbsize", 1, Group::Server, dbsize)
         .inspect(&Inspect {
             lists: |state, client, _| query(state, client.db, Extent::All, None),
@@ -287,11 +287,6 @@ fn reap_watched(cx: &mut Cx, first: usize, second: usize) {
     cx.keys.db = own;
 }
 
-/// The partitions of a sharded database that may contain keys matching `pattern`.
-pub fn partitions_of(pattern: &[u8]) -> RangeInclusive<u8> {
-    partitions(&Sharding::default(), 0, Some(pattern))
-}
-
 /// KEYS pattern
 fn keys(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let pattern = Some(&args[1]).filter(|pattern| *pattern != b"*");
@@ -424,13 +419,13 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 
 /// What one call of a scan goes through.
 pub(crate) struct Walk<'a> {
-    pub range: RangeInclusive<u8>,
+    pub(crate) range: RangeInclusive<u8>,
     /// About how many steps it takes.
-    pub count: usize,
+    pub(crate) count: usize,
     /// Whether it skips the partitions of other nodes.
-    pub is_alone: bool,
+    pub(crate) is_alone: bool,
     /// Whether the scan would have listed a stale value, which then ends. Its cursors must be those of [`Db::scan`].
-    pub lists_stale: Option<&'a dyn Fn(&Entry) -> bool>,
+    pub(crate) lists_stale: Option<&'a dyn Fn(&Entry) -> bool>,
 }
 
 /// Continues a scan, and writes the reply.

@@ -41,7 +41,7 @@ const OF_RESTORE: Inspect = Inspect {
 };
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("dump", 2, Group::Generic, dump)
         .fact(Fact::Dumps)
         .flags(flag::READONLY)

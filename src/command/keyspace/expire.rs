@@ -14,7 +14,7 @@ const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 const CHANGING: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     set("expire", expire)
         .inspect(&Inspect::expiring(|args| Expiry::after_key(args, Time::Seconds)))
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
@@ -137,7 +137,7 @@ fn set_time(cx: &mut Cx, args: Args, time: Time) -> Result<(), CmdError> {
 
 /// Removes a key whose new expiry is in the past. Redis 7 says that it was deleted, Valkey 8.1 that it expired,
 /// and listeners wait for either.
-pub fn expire_now(cx: &mut Cx, key: &[u8]) {
+pub(crate) fn expire_now(cx: &mut Cx, key: &[u8]) {
     cx.keys.discard(key, cx.state.config.flag(id::LAZYFREE_LAZY_EXPIRE));
     cx.stats.expired.add(1);
     cx.keys.modified(notify::GENERIC, "del", key);
@@ -147,7 +147,7 @@ pub fn expire_now(cx: &mut Cx, key: &[u8]) {
 
 /// The condition for setting an expiry.
 #[derive(Clone, Copy, Default)]
-pub struct Condition {
+pub(crate) struct Condition {
     absent: bool,
     present: bool,
     greater: bool,
@@ -156,7 +156,7 @@ pub struct Condition {
 
 impl Condition {
     /// Parses `[NX | XX | GT | LT]`, which must be all of the options.
-    pub fn parse<'a>(options: impl IntoIterator<Item = &'a [u8]>) -> Result<Condition, CmdError> {
+    pub(crate) fn parse<'a>(options: impl IntoIterator<Item = &'a [u8]>) -> Result<Condition, CmdError> {
         let mut condition = Condition::default();
         for word in options {
             let option = if is(word, "nx") {
@@ -183,7 +183,7 @@ impl Condition {
     }
 
     /// Whether `new` may replace `old`; no expiry counts as later than any.
-    pub fn holds(self, old: Option<i64>, new: i64) -> bool {
+    pub(crate) fn holds(self, old: Option<i64>, new: i64) -> bool {
         !(self.absent && old.is_some()
             || self.present && old.is_none()
             || self.greater && old.is_none_or(|old| new <= old)

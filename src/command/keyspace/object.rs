@@ -8,7 +8,7 @@ use crate::engine::table::spec;
 use shoal_protocol::resp::Args;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, container)
+pub(crate) const COMMANDS: &[Command] = &[command("object", -2, Group::Generic, container)
     .doc("2.2.3", "", "A container for object introspection commands.")
     .subcommands(&[
         sub("object|encoding", encoding).doc("2.2.3", "key", "Returns the internal encoding of an object."),

@@ -26,7 +26,7 @@ const COLLECTIONS: crate::engine::table::command::Categories =
 const SORTS: Inspect = Inspect { select: positions_used, ..Inspect::using(part_used) };
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("sort", -2, Group::Generic, sort)
         .inspect(&SORTS)
         .flags(flags([flag::WRITE, flag::DENYOOM]))

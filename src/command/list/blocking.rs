@@ -25,7 +25,7 @@ const POPS_LAST: Inspect = Inspect::popping(|_, _| Part::at(End::Back, 1));
 const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 2)).with_timeout_first();
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("blmove", 6, Group::List, blmove).exports(ForFollowers::Told).edits(Edit::Move).inspect(&list::MOVES).spread(Spread::Together).flags(MOVE).keys(spec::MOVE).doc(
         "6.2.0",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",

@@ -222,7 +222,7 @@ fn flush(keys: &mut Keys) {
 }
 
 /// Flushes the databases whose delayed `flush_all` is due, and forgets earlier flushes.
-pub fn flush_due(state: &State, stats: &WorkerStats) {
+pub(crate) fn flush_due(state: &State, stats: &WorkerStats) {
     let now_ms = unix_ms();
     state.memcache.tombstones.sweep(now_ms);
     let Some(_flushing) = state.memcache.flushing.try_lock() else { return };

@@ -29,7 +29,7 @@ const PAGE_BYTES: usize = 128 << 10;
 const SIZE_STEP: usize = 32;
 
 /// The progress of a scan.
-pub struct Walk {
+pub(crate) struct Walk {
     position: Position,
     /// How often keys had moved between partitions when it last began anew.
     moves: u64,

@@ -32,17 +32,17 @@ pub(super) enum Version {
 
 /// The parameters of a storage request.
 pub(super) struct Storing<'a> {
-    pub verb: Verb,
-    pub data: &'a [u8],
-    pub client_flags: u32,
-    pub exptime: i64,
+    pub(crate) verb: Verb,
+    pub(crate) data: &'a [u8],
+    pub(crate) client_flags: u32,
+    pub(crate) exptime: i64,
     /// The CAS version that the item must have.
-    pub compare: Option<u64>,
-    pub version: Version,
+    pub(crate) compare: Option<u64>,
+    pub(crate) version: Version,
     /// Whether to store the value even if the item is newer than `compare`, and mark it as stale.
-    pub invalidate: bool,
+    pub(crate) invalidate: bool,
     /// Whether appending to a missing item creates it.
-    pub vivify: bool,
+    pub(crate) vivify: bool,
 }
 
 /// The result of a storage request.
@@ -68,11 +68,11 @@ impl Outcome {
 
 /// Data about a stored item for meta replies.
 pub(super) struct Stored {
-    pub outcome: Outcome,
+    pub(crate) outcome: Outcome,
     /// The CAS version of the item; 0 if it was not requested.
-    pub version: u64,
+    pub(crate) version: u64,
     /// Length of the value in bytes.
-    pub len: usize,
+    pub(crate) len: usize,
 }
 
 /// The reason why [`count`] failed.
@@ -93,7 +93,7 @@ pub(super) fn expiry_ms(exptime: i64, now_ms: i64) -> Option<i64> {
 }
 
 /// The limits of a client's next request.
-pub fn limits(context: &RequestContext) -> Limits {
+pub(crate) fn limits(context: &RequestContext) -> Limits {
     if !context.client.is_free() && context.client.needs_login() {
         // Room for a user and a password, but not for strangers to fill the memory.
         return Limits { max_item: 16 << 10, max_line: 2048 };
@@ -103,10 +103,10 @@ pub fn limits(context: &RequestContext) -> Limits {
 
 /// An item as read by a client.
 pub(super) struct Found<'v> {
-    pub client_flags: u32,
+    pub(crate) client_flags: u32,
     /// The CAS version; 0 if it was not requested.
-    pub cas: u64,
-    pub value: Value<'v>,
+    pub(crate) cas: u64,
+    pub(crate) value: Value<'v>,
 }
 
 /// A value to be sent to a client.

@@ -35,7 +35,7 @@ pub(super) enum Form {
 
 impl Form {
     /// Writes one statistic.
-    pub fn stat(self, out: &mut Output, name: &str, value: impl AsRef<[u8]>) {
+    pub(crate) fn stat(self, out: &mut Output, name: &str, value: impl AsRef<[u8]>) {
         match self {
             Form::Text => write::stat(out, name, value),
             Form::Binary(opaque) => binary::write::stat(out, opaque, name, value),
@@ -43,7 +43,7 @@ impl Form {
     }
 
     /// Writes the end marker; in text, `line` is written instead.
-    pub fn end(self, out: &mut Output, line: &[u8]) {
+    pub(crate) fn end(self, out: &mut Output, line: &[u8]) {
         match self {
             Form::Text => out.raw(line),
             Form::Binary(opaque) => binary::write::stats_end(out, opaque),

@@ -35,7 +35,7 @@ const ADD: Flags = flags([flag::NOSCRIPT, flag::WRITE, flag::DENYOOM, flag::SCRI
 const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("fcall", -3, Group::Scripting, fcall)
         .fact(Fact::CallsFunction)
         .flags(RUN)
@@ -303,7 +303,7 @@ pub(crate) fn load_saved(state: &State, source: &[u8], replaces: bool) -> Result
 }
 
 /// The libraries of this node as settings for its cluster; `None` if the script lock is taken.
-pub fn libraries(state: &State) -> Option<Settings> {
+pub(crate) fn libraries(state: &State) -> Option<Settings> {
     let _script_lock = state.scripts.try_lock()?;
     let settings = codes(&state.scripts.functions());
     Some(settings.into_iter().map(|(name, code)| (Setting::Library(name), Some(code))).collect())
@@ -316,7 +316,7 @@ fn codes(libraries: &Option<Libraries>) -> BTreeMap<String, Vec<u8>> {
 
 /// Replaces the libraries of this node with those agreed by the cluster; returns false if the script lock is
 /// taken.
-pub fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) -> bool {
+pub(crate) fn adopt(state: &State, clock: &mut Clock, wanted: BTreeMap<&str, &[u8]>) -> bool {
     let Some(_script_lock) = state.scripts.try_lock() else { return false };
     let mut libraries = state.scripts.functions();
     let present = codes(&libraries);
@@ -562,7 +562,7 @@ fn function_restore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ));
     }
     let room = cx.keys.room_for_payload();
-    let sources = rdb::restore_libraries_within(&args[2], &room).map_err(|error| match error {
+    let sources = rdb::restore_libraries(&args[2], &room).map_err(|error| match error {
         _ if room.is_exceeded() => crate::engine::error::TAKES_TOO_MUCH,
         rdb::RestoreError::Footer => CmdError::new("ERR DUMP payload version or checksum are wrong"),
         rdb::RestoreError::Format => CmdError::new("ERR failed loading the given functions payload"),

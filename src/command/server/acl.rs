@@ -5,7 +5,7 @@
 //! allowed to have.
 
 use super::acl_files::parse_file;
-pub use super::acl_files::{changed_user_lines, load_users};
+pub(crate) use super::acl_files::{changed_user_lines, load_users};
 use super::container;
 use super::introspect::CATEGORY_NAMES;
 use super::shared_settings;
@@ -44,7 +44,7 @@ const fn sub(
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
+pub(crate) const COMMANDS: &[Command] = &[command("acl", -2, Group::Server, container)
     .fact(Fact::OfSentinel)
     .doc("6.0.0", "", "A container for Access List Control commands.")
     .subcommands(&[
@@ -135,13 +135,13 @@ pub fn catalogue() -> Catalogue {
 }
 
 /// A user as a setting shared by all nodes of a cluster.
-pub fn setting_of(user: &User) -> (Setting, Option<Vec<u8>>) {
+pub(crate) fn setting_of(user: &User) -> (Setting, Option<Vec<u8>>) {
     let rules = (!user.is_gone()).then(|| user.rules().describe());
     (Setting::User(user.name.to_vec()), rules)
 }
 
 /// The users of this node as settings for its cluster; empty if no user was ever configured.
-pub fn settings_of_users(state: &State) -> Settings {
+pub(crate) fn settings_of_users(state: &State) -> Settings {
     let users = state.acl.users();
     match &*users {
         [only] if *only.rules() == untouched_default(state) => Settings::new(),
@@ -156,7 +156,7 @@ pub(super) fn untouched_default(state: &State) -> Rules {
 
 /// Applies the `rules` of a user as agreed by the cluster; without rules, deletes the user. What clients have
 /// changed here since stays.
-pub fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
+pub(crate) fn adopt(state: &State, name: &[u8], rules: Option<&[u8]>) {
     let _alone = state.cluster.open.users.lock();
     let rules = state.cluster.open.rules(&state.acl, name, rules);
     let lost = match rules.as_deref() {

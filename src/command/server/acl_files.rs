@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Creates the users defined in the configuration or in the ACL file. Called when a node starts.
-pub fn load_users(state: &State) -> Result<(), Error> {
+pub(crate) fn load_users(state: &State) -> Result<(), Error> {
     let lines = state.config.users();
     state.declared.update(|declared| declared.damage = state.config.damage.clone());
     if let Some(path) = acl_file::path(&state.config) {
@@ -60,7 +60,7 @@ pub fn load_users(state: &State) -> Result<(), Error> {
 }
 
 /// The users as `user` lines for the configuration file; `None` if they are still those that it defines.
-pub fn changed_user_lines(state: &State) -> Option<Vec<UserLine>> {
+pub(crate) fn changed_user_lines(state: &State) -> Option<Vec<UserLine>> {
     let configured = Acl::new(catalogue(), all_channels(state));
     configured.set_default_password(&state.config.text(id::REQUIREPASS));
     for (name, words) in state.config.users().iter().filter_map(|line| line.split_first()) {

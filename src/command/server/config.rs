@@ -31,7 +31,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::container)
+pub(crate) const COMMANDS: &[Command] = &[command("config", -2, Group::Server, super::container)
     .fact(Fact::RunsOnEach)
     .doc("2.0.0", "", "A container for server configuration commands.")
     .subcommands(&[

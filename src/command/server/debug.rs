@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("debug", -2, Group::Server, debug)
+pub(crate) const COMMANDS: &[Command] = &[command("debug", -2, Group::Server, debug)
     .spread(Spread::Subcommand)
     .inspect(&Inspect { reach, ..Inspect::NONE })
     .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE, flag::WHOLE]))
@@ -42,7 +42,7 @@ const NOT_ALLOWED: CmdError = CmdError::new(
 );
 
 /// Which nodes run DEBUG with these arguments, if this node's settings let the client use it.
-pub fn reach<'a>(state: &State, client: &Client, args: Args<'a>) -> inspect::Reach<'a> {
+pub(crate) fn reach<'a>(state: &State, client: &Client, args: Args<'a>) -> inspect::Reach<'a> {
     let is = |word| parse::is(&args[1], word);
     if !is_allowed(state, client) {
         return inspect::Reach::Node;
@@ -56,7 +56,7 @@ pub fn reach<'a>(state: &State, client: &Client, args: Args<'a>) -> inspect::Rea
 }
 
 /// Whether a client may use the commands for testing servers.
-pub fn is_allowed(state: &State, client: &Client) -> bool {
+pub(crate) fn is_allowed(state: &State, client: &Client) -> bool {
     match state.config.choice(id::ENABLE_DEBUG_COMMAND) {
         "local" => client.is_local(),
         choice => choice == "yes",

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("info", -1, Group::Server, info)
+pub(crate) const COMMANDS: &[Command] = &[command("info", -1, Group::Server, info)
     .in_proxy(InProxy::Depends(in_proxy))
     .fact(Fact::OfSentinel)
     .fact(Fact::RunsOnEach)

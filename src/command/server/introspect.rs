@@ -15,7 +15,7 @@ use shoal_protocol::resp::{Args, Output};
 const FLAGS: Flags = flags([flag::LOADING, flag::STALE]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("command", -1, Group::Server, command_)
+pub(crate) const COMMANDS: &[Command] = &[command("command", -1, Group::Server, command_)
     .fact(Fact::OfSentinel)
     .flags(FLAGS)
     .categories(category::CONNECTION)
@@ -94,7 +94,7 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
 ];
 
 /// The ACL categories in the order of COMMAND INFO.
-pub const CATEGORY_NAMES: &[&str] = &[
+pub(crate) const CATEGORY_NAMES: &[&str] = &[
     "keyspace",
     "read",
     "write",

@@ -23,7 +23,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 const RESET_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:agg_sum"];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("latency", -2, Group::Server, container)
+pub(crate) const COMMANDS: &[Command] = &[command("latency", -2, Group::Server, container)
     .fact(Fact::RunsOnEach)
     .doc("2.8.13", "", "A container for latency diagnostics commands.")
     .subcommands(&[
@@ -194,7 +194,7 @@ fn histogram(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// The execution times of a command, over all workers.
-pub fn latencies(cx: &Cx, row: &Row) -> Latencies {
+pub(crate) fn latencies(cx: &Cx, row: &Row) -> Latencies {
     let mut sum = Latencies::default();
     for worker in cx.state.stats.workers() {
         if let Some(histogram) = worker.commands[row.id].latency.get() {

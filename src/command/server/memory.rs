@@ -18,7 +18,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, container)
+pub(crate) const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, container)
     .doc("4.0.0", "", "A container for memory diagnostics commands.")
     .subcommands(&[
         sub("memory|doctor", 2, doctor).fact(Fact::RunsOnEach).tips(TIPS).flags(flag::WHOLE).doc(
@@ -57,24 +57,24 @@ pub const COMMANDS: &[Command] = &[command("memory", -2, Group::Server, containe
 /// The memory use of a node, in bytes.
 pub struct Usage {
     /// Allocated memory, as counted by the allocator.
-    pub used: usize,
+    pub(crate) used: usize,
     /// The peak of `used`.
-    pub peak: usize,
+    pub(crate) peak: usize,
     /// Allocated memory when the node started.
-    pub startup: usize,
+    pub(crate) startup: usize,
     /// Resident memory of the process, as reported by the operating system.
-    pub resident: usize,
+    pub(crate) resident: usize,
     /// Memory of connections and their buffers.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// Memory of the key tables, per database.
-    pub tables: Vec<usize>,
+    pub(crate) tables: Vec<usize>,
     /// Number of keys in all databases.
-    pub keys: usize,
+    pub(crate) keys: usize,
 }
 
 impl Usage {
     /// Measures the memory use, excluding a reply of `writing` bytes that is being written.
-    pub fn of(cx: &mut Cx, writing: usize) -> Usage {
+    pub(crate) fn of(cx: &mut Cx, writing: usize) -> Usage {
         let state = cx.state;
         let mut tables = vec![0; state.keyspace.databases()];
         let mut keys = 0;
@@ -97,37 +97,37 @@ impl Usage {
     }
 
     /// Memory that is not used for keys and values.
-    pub fn overhead(&self) -> usize {
+    pub(crate) fn overhead(&self) -> usize {
         (self.startup + self.clients + self.tables.iter().sum::<usize>()).min(self.used)
     }
 
     /// Memory used for keys and values.
-    pub fn dataset(&self) -> usize {
+    pub(crate) fn dataset(&self) -> usize {
         self.used - self.overhead()
     }
 
     /// The share of keys and values in the memory allocated since the start, in percent.
-    pub fn dataset_percent(&self) -> f64 {
+    pub(crate) fn dataset_percent(&self) -> f64 {
         100.0 * self.dataset() as f64 / self.used.saturating_sub(self.startup).max(1) as f64
     }
 
     /// Resident memory divided by allocated memory.
-    pub fn fragmentation(&self) -> f64 {
+    pub(crate) fn fragmentation(&self) -> f64 {
         self.resident as f64 / self.used.max(1) as f64
     }
 }
 
 /// The pages that hold data: what is in use, and the holes in sparse ones as they were last measured.
 pub(super) struct Active {
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// Its ratio to the memory in use, and the difference.
-    pub over_used: (f64, i64),
+    pub(crate) over_used: (f64, i64),
     /// The ratio of resident memory to it, and the difference.
-    pub under_resident: (f64, i64),
+    pub(crate) under_resident: (f64, i64),
 }
 
 impl Active {
-    pub fn of(state: &State, usage: &Usage) -> Active {
+    pub(crate) fn of(state: &State, usage: &Usage) -> Active {
         let holes = state.defrag.figures.lock().holes.min(state.defrag.waste.load(Ordering::Relaxed));
         let bytes = usage.used + holes;
         let compare =

@@ -18,7 +18,7 @@ pub(super) const SAVING: crate::engine::table::command::Flags =
     flags([flag::ADMIN, flag::NOSCRIPT, flag::NO_ASYNC_LOADING]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("bgrewriteaof", 1, Group::Server, bgrewriteaof).in_proxy(InProxy::INCOMPLETE).flags(SAVING).doc(
         "1.0.0",
         "",

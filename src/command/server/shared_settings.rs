@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 pub(crate) const DATA_DIRECTIVES: [&str; 2] = ["sharded", "cache"];
 
 /// Shares `settings` with all nodes of the cluster. A node that is alone logs those that belong to the data.
-pub fn agree(cx: &mut Cx, mut settings: Settings) {
+pub(crate) fn agree(cx: &mut Cx, mut settings: Settings) {
     if !cx.state.cluster.is_on() {
         settings.retain(|(setting, _)| match setting {
             Setting::User(_) => false,
@@ -60,7 +60,7 @@ pub(crate) fn await_open_changes(cx: &mut Cx) {
 
 /// Must be called before a shared setting is changed: a node that has just started does not know the present
 /// ones, and would overwrite them.
-pub fn must_be_known(state: &State) -> Result<(), CmdError> {
+pub(crate) fn must_be_known(state: &State) -> Result<(), CmdError> {
     if state.cluster.is_learning() { Err(error::LEARNING) } else { Ok(()) }
 }
 
@@ -76,14 +76,14 @@ pub(crate) fn must_be_readable(state: &State) -> Result<(), CmdError> {
 }
 
 /// Shares this node's values of those `changed` directives that are shared.
-pub fn agree_on_directives(cx: &mut Cx, changed: &config::ConfigChange) {
+pub(crate) fn agree_on_directives(cx: &mut Cx, changed: &config::ConfigChange) {
     let mut settings = directives(cx.state, changed.ids());
     settings.extend(cx.state.regions.take_ending(cx.client.shared.id));
     agree(cx, settings);
 }
 
 /// Whether any of these directives is shared.
-pub fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
+pub(crate) fn are_shared(pairs: &[(&[u8], &[u8])]) -> bool {
     let named = pairs.iter().filter_map(|(name, _)| Id::find(&String::from_utf8_lossy(name)));
     named.into_iter().any(|id| id.row().shared)
 }
@@ -115,7 +115,7 @@ fn exact<'a>(settings: &'a Agreed, name: &str, value: &'a [u8]) -> &'a [u8] {
 }
 
 /// The settings that this node gives a cluster that it founds; `None` while a script runs.
-pub fn own(state: &State) -> Option<Settings> {
+pub(crate) fn own(state: &State) -> Option<Settings> {
     let mut settings = function::libraries(state)?;
     settings.extend(state.search.now().iter().map(Definition::made));
     settings.extend(acl::settings_of_users(state));
@@ -259,7 +259,7 @@ fn adopt_users(state: &State, before: Option<&Agreed>, settings: &Agreed) {
 
 /// Applies the cluster's `settings`, which replace those `before`, keeping later changes made here; false if a script or another change
 /// is running, so that this must be tried again. The users are applied even then.
-pub fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool {
+pub(crate) fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -> bool {
     adopt_users(state, before, settings);
     state.adopt_flushes(before, settings);
     state.search.adopt(settings);

@@ -20,7 +20,7 @@ const fn sub(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("slowlog", -2, Group::Server, container)
         .fact(Fact::RunsOnEach)
         .fact(Fact::ListsRequests)

@@ -5,19 +5,19 @@
 
 /// An argument, or several that belong together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Argument {
+pub(crate) struct Argument {
     /// The name of the argument.
-    pub name: String,
+    pub(crate) name: String,
     /// The token that precedes the argument.
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// The kind of argument.
-    pub shape: Shape,
+    pub(crate) shape: Shape,
     /// Whether the argument is optional.
-    pub optional: bool,
+    pub(crate) optional: bool,
     /// Whether the argument may be repeated.
-    pub multiple: bool,
+    pub(crate) multiple: bool,
     /// Whether the token is repeated with the argument.
-    pub multiple_token: bool,
+    pub(crate) multiple_token: bool,
 }
 
 /// The kinds of arguments.
@@ -39,7 +39,7 @@ impl Argument {
     }
 
     /// The type of the argument in COMMAND DOCS.
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self.shape {
             Shape::Token => "pure-token",
             Shape::OneOf(_) => "oneof",

@@ -35,7 +35,7 @@ const STORES_COMMON: Inspect =
     Inspect::using(|_, at| Part::of(if at == 1 { Extent::Presence } else { Extent::Undecided }));
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("sdiff", -2, Group::Set, sdiff)
         .inspect(&Inspect::ASKING)
         .in_resp3(&ReplyShape::Set)

@@ -29,7 +29,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("zdiff", -3, zdiff).inspect(&Inspect::ASKING).in_resp3(&ReplyShape::WITH_SCORES).flags(READ).keys(spec::READ_COUNTED).complexity("O(L+(N-K)*log(N))").doc(
         "6.2.0",
         "numkeys key [key ...] [WITHSCORES]",

@@ -29,7 +29,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("bzmpop", -5, bzmpop).exports(ForFollowers::Told).in_resp3(&ReplyShape::KEY_AND_MANY_POPPED).edits(Edit::PopNamed).inspect(&WAITS_FOR_MANY)
         .flags(flags([flag::WRITE, flag::BLOCKING]))
         .keys(spec::ACCESS_DELETE_COUNTED_SECOND)

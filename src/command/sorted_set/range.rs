@@ -26,7 +26,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("zcount", 4, zcount).flags(COUNT).keys(spec::READ).complexity("O(log(N))").doc(
         "2.0.0",
         "key min max",

@@ -22,7 +22,7 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(100);
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("xautoclaim", -6, Family::Stream, xautoclaim).fact(Fact::MayGrow).exports(ForFollowers::Told).edits(Edit::Recorded)
         .flags(WRITE)
         .keys(spec::DELETE)

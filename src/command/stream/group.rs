@@ -32,7 +32,7 @@ const ID_BYTES: usize = 32;
 const FEW_ENTRIES: usize = 10;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] =
+pub(crate) const COMMANDS: &[Command] =
     &[
         command("xack", -4, Family::Stream, xack).edits(Edit::Recorded).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
             "5.0.0",

@@ -19,44 +19,45 @@ const BRIEF: &[u8] = b"\0brief";
 const TOLERANT_GO_REDIS: [u32; 2] = [9, 19];
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[command("xinfo", -2, Family::Stream, crate::command::server::container)
-    .doc("5.0.0", "", "A container for stream introspection commands.")
-    .subcommands(&[
-        command("xinfo|consumers", 4, Family::Stream, consumers)
-            .fact(Fact::DiffersByCopy)
-            .in_resp3(&ReplyShape::MAPS)
-            .flags(flag::READONLY)
-            .keys(spec::SUB_READ)
-            .tips(&["nondeterministic_output"])
-            .history(&[("7.2.0", "Added the `inactive` field, and changed the meaning of `idle`.")])
-            .doc("5.0.0", "key group", "Returns a list of the consumers in a consumer group."),
-        command("xinfo|groups", 3, Family::Stream, groups)
-            .in_resp3(&ReplyShape::MAPS)
-            .flags(flag::READONLY)
-            .keys(spec::SUB_READ)
-            .history(&[("7.0.0", "Added the `entries-read` and `lag` fields.")])
-            .doc("5.0.0", "key", "Returns a list of the consumer groups of a stream."),
-        command("xinfo|help", 2, Family::Stream, help).flags(flags([flag::LOADING, flag::STALE])).doc(
-            "5.0.0",
-            "",
-            "Returns helpful text about the different subcommands.",
-        ),
-        command("xinfo|stream", -3, Family::Stream, stream)
-            .fact(Fact::Completed)
-            .inspect(&Inspect { complete: brief_for_old_clients, ..Inspect::NONE })
-            .fact(Fact::DiffersByCopy)
-            .in_resp3(&ReplyShape::STREAM_INFO)
-            .flags(flag::READONLY)
-            .keys(spec::SUB_READ)
-            .history(&[
-                ("6.0.0", "Added the `FULL` modifier."),
-                ("7.0.0", "Added fields on deleted and added entries, and on the lag of groups."),
-                ("7.2.0", "Added the `active-time` field, and changed the meaning of `seen-time`."),
-                ("8.6.0", "Added fields on entries that are added only once (`IDMP`)."),
-                ("8.8.0", "Added the `nacked-count` field to consumer groups in `FULL` output."),
-            ])
-            .doc("5.0.0", "key [FULL [COUNT count]]", "Returns information about a stream."),
-    ])];
+pub(crate) const COMMANDS: &[Command] =
+    &[command("xinfo", -2, Family::Stream, crate::command::server::container)
+        .doc("5.0.0", "", "A container for stream introspection commands.")
+        .subcommands(&[
+            command("xinfo|consumers", 4, Family::Stream, consumers)
+                .fact(Fact::DiffersByCopy)
+                .in_resp3(&ReplyShape::MAPS)
+                .flags(flag::READONLY)
+                .keys(spec::SUB_READ)
+                .tips(&["nondeterministic_output"])
+                .history(&[("7.2.0", "Added the `inactive` field, and changed the meaning of `idle`.")])
+                .doc("5.0.0", "key group", "Returns a list of the consumers in a consumer group."),
+            command("xinfo|groups", 3, Family::Stream, groups)
+                .in_resp3(&ReplyShape::MAPS)
+                .flags(flag::READONLY)
+                .keys(spec::SUB_READ)
+                .history(&[("7.0.0", "Added the `entries-read` and `lag` fields.")])
+                .doc("5.0.0", "key", "Returns a list of the consumer groups of a stream."),
+            command("xinfo|help", 2, Family::Stream, help).flags(flags([flag::LOADING, flag::STALE])).doc(
+                "5.0.0",
+                "",
+                "Returns helpful text about the different subcommands.",
+            ),
+            command("xinfo|stream", -3, Family::Stream, stream)
+                .fact(Fact::Completed)
+                .inspect(&Inspect { complete: brief_for_old_clients, ..Inspect::NONE })
+                .fact(Fact::DiffersByCopy)
+                .in_resp3(&ReplyShape::STREAM_INFO)
+                .flags(flag::READONLY)
+                .keys(spec::SUB_READ)
+                .history(&[
+                    ("6.0.0", "Added the `FULL` modifier."),
+                    ("7.0.0", "Added fields on deleted and added entries, and on the lag of groups."),
+                    ("7.2.0", "Added the `active-time` field, and changed the meaning of `seen-time`."),
+                    ("8.6.0", "Added fields on entries that are added only once (`IDMP`)."),
+                    ("8.8.0", "Added the `nacked-count` field to consumer groups in `FULL` output."),
+                ])
+                .doc("5.0.0", "key [FULL [COUNT count]]", "Returns information about a stream."),
+        ])];
 
 fn field(out: &mut Output, name: &str) {
     out.bulk(name.as_bytes());

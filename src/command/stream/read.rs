@@ -28,7 +28,7 @@ pub(crate) const fn behind_streams(from: i32) -> KeySpec {
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("xread", -4, Group::Stream, xread).in_resp3(&ReplyShape::MapOfPairs)
         .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(&[behind_streams(1)])
@@ -58,22 +58,22 @@ pub(super) fn reply_stream_key(out: &mut Output, key: &[u8]) {
 /// The arguments of XREAD and XREADGROUP.
 pub(super) struct ReadArgs<'a> {
     /// The most entries that one stream gives.
-    pub count: usize,
-    pub budget: Budget,
-    pub block: Option<blocking::Timeout>,
-    pub group: Option<(&'a [u8], &'a [u8])>,
-    pub no_ack: bool,
+    pub(crate) count: usize,
+    pub(crate) budget: Budget,
+    pub(crate) block: Option<blocking::Timeout>,
+    pub(crate) group: Option<(&'a [u8], &'a [u8])>,
+    pub(crate) no_ack: bool,
     /// The idle time in ms from which on XREADGROUP takes over pending entries, if it does.
-    pub claim: Option<i64>,
-    pub keys: Args<'a>,
-    pub ids: Args<'a>,
+    pub(crate) claim: Option<i64>,
+    pub(crate) keys: Args<'a>,
+    pub(crate) ids: Args<'a>,
     /// The index of the first id among the arguments.
-    pub ids_at: usize,
+    pub(crate) ids_at: usize,
 }
 
 impl<'a> ReadArgs<'a> {
     /// Parses the arguments of XREAD or, `with_group`, of XREADGROUP.
-    pub fn parse(args: Args<'a>, with_group: bool) -> Result<ReadArgs<'a>, CmdError> {
+    pub(crate) fn parse(args: Args<'a>, with_group: bool) -> Result<ReadArgs<'a>, CmdError> {
         let (mut count, mut block, mut group, mut no_ack) = (usize::MAX, None, None, false);
         let (mut claim, mut max_count, mut max_size) = (None, usize::MAX, usize::MAX);
         let mut at = 1;
@@ -132,12 +132,12 @@ impl<'a> ReadArgs<'a> {
     }
 
     /// The request for the stream `key` alone, from `id` on.
-    pub fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
+    pub(crate) fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
         args.first(self.ids_at - self.keys.len()).iter().chain([key, id]).collect()
     }
 
     /// The XREADGROUP request that takes `count` entries of the stream `key` from `id` on, without a budget.
-    pub fn counted(&self, key: &[u8], id: &[u8], count: usize) -> OwnedArgs {
+    pub(crate) fn counted(&self, key: &[u8], id: &[u8], count: usize) -> OwnedArgs {
         let ((group, consumer), count) = (self.group.unwrap_or_default(), count.to_string());
         let mut request =
             OwnedArgs::from_iter([&b"XREADGROUP"[..], b"GROUP", group, consumer, b"COUNT", count.as_bytes()]);
@@ -148,7 +148,7 @@ impl<'a> ReadArgs<'a> {
     }
 
     /// The request with all ids resolved, to be run again when entries have been added.
-    pub fn definite(&self, args: Args, ids: &[Vec<u8>]) -> OwnedArgs {
+    pub(crate) fn definite(&self, args: Args, ids: &[Vec<u8>]) -> OwnedArgs {
         let mut request = OwnedArgs::new();
         args.first(self.ids_at).iter().for_each(|arg| request.push(arg));
         ids.iter().for_each(|id| request.push(id));
@@ -182,7 +182,7 @@ fn group_reading_on(request: Args<'_>) -> Option<&[u8]> {
 
 /// The part of `stream`, stored at `key`, that an XREAD or XREADGROUP request reads; `None` if it may need
 /// everything, or there is no request.
-pub fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
+pub(crate) fn part_read(stream: &Stream, key: &[u8], request: Args) -> Option<Stream> {
     let Extent { after, count, group, pending } = extent_read(stream, key, request)?;
     Some(stream.excerpt(after, count, group, &pending))
 }

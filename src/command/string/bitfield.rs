@@ -16,7 +16,7 @@ use shoal_protocol::resp::{Args, Output};
 use smallvec::SmallVec;
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("bitfield", -2, Group::Bitmap, bitfield).inspect(&Inspect { usage: Some(usage), counts: |args| args.from(2).iter().any(|word| is(word, "incrby")), ..Inspect::NONE }).edits(Edit::BitFields)
         .flags(flags([flag::WRITE, flag::DENYOOM]))
         .keys(spec::SET)

@@ -19,7 +19,7 @@ use std::ops::Add;
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command("decr", 2, Group::String, decr).fact(Fact::Counts).flags(WRITE).keys(spec::ACCESS_UPDATE).doc(
         "1.0.0",
         "key",

@@ -23,7 +23,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 }
 
 /// The commands of this family.
-pub const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     row("pfadd", -2, pfadd)
         .exports(ForFollowers::AsItIs)
         .inspect(&Inspect::COUNTING)

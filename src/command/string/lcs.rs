@@ -11,7 +11,7 @@ use crate::store::types::lcs::{self, Match, Subsequence, TooLarge};
 use shoal_protocol::resp::{Args, Output};
 
 /// The command table row of LCS.
-pub const COMMANDS: &[Command] = &[command("lcs", -3, Group::String, lcs)
+pub(crate) const COMMANDS: &[Command] = &[command("lcs", -3, Group::String, lcs)
     .in_resp3(&ReplyShape::MAP)
     .flags(flag::READONLY)
     .keys(spec::READ_TWO)

@@ -23,7 +23,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
 /// Whether a request would modify partitions with fewer in-sync replicas than `min-replicas-to-write`
 /// requires.
 #[inline]
-pub fn lacks_copies(state: &State, db: usize, command: &Command, args: Args) -> bool {
+pub(crate) fn lacks_copies(state: &State, db: usize, command: &Command, args: Args) -> bool {
     wants_copies(state)
         && match crate::engine::table::needs::needs(&state.keyspace.sharding(), db, command, args, None) {
             Needs::Keys(routed) => have_few_copies(state, routed.iter().map(|key| key.partition)),
@@ -33,13 +33,13 @@ pub fn lacks_copies(state: &State, db: usize, command: &Command, args: Args) -> 
 
 /// Whether writes require a minimum number of replicas.
 #[inline]
-pub fn wants_copies(state: &State) -> bool {
+pub(crate) fn wants_copies(state: &State) -> bool {
     state.config.int(id::MIN_REPLICAS_TO_WRITE) > 0
 }
 
 /// Whether any of these partitions has fewer in-sync replicas than `min-replicas-to-write` requires.
 #[cold]
-pub fn have_few_copies(state: &State, mut partitions: impl Iterator<Item = u8>) -> bool {
+pub(crate) fn have_few_copies(state: &State, mut partitions: impl Iterator<Item = u8>) -> bool {
     let least = state.config.size(id::MIN_REPLICAS_TO_WRITE);
     let map = state.cluster.map();
     partitions.any(|partition| map.partitions[usize::from(partition)].replicas().len() < least)

@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 
 /// Checks whether a connection without full rights may queue or run a request.
 #[cold]
-pub fn admit(context: &RequestContext, row: &Row, args: Args) -> Result<(), CmdError> {
+pub(crate) fn admit(context: &RequestContext, row: &Row, args: Args) -> Result<(), CmdError> {
     let (client, flags) = (&*context.client, row.command.flags);
     if client.needs_login() && !flags.has(flag::NO_AUTH) {
         return Err(error::NO_AUTH);
@@ -35,7 +35,7 @@ pub fn admit(context: &RequestContext, row: &Row, args: Args) -> Result<(), CmdE
 }
 
 /// Checks whether a request that was blocked may still run.
-pub fn admit_waiting(state: &State, client: &Client, row: &Row, args: Args) -> Result<(), CmdError> {
+pub(crate) fn admit_waiting(state: &State, client: &Client, row: &Row, args: Args) -> Result<(), CmdError> {
     let admitted = allow(state, client, "toplevel", row, args);
     admitted.map_err(|denied| no_permission(client, row, args, denied))
 }
@@ -45,7 +45,7 @@ fn no_permission(client: &Client, row: &Row, args: Args, denied: Denied) -> CmdE
 }
 
 /// Checks whether a queued command may still run.
-pub fn admit_queued(context: &RequestContext, row: &Row, args: Args) -> Result<(), CmdError> {
+pub(crate) fn admit_queued(context: &RequestContext, row: &Row, args: Args) -> Result<(), CmdError> {
     if context.client.is_free() {
         return Ok(());
     }
@@ -66,7 +66,7 @@ pub fn admit_queued(context: &RequestContext, row: &Row, args: Args) -> Result<(
 }
 
 /// Checks whether a script may run a command for its caller.
-pub fn admit_scripted(state: &State, client: &Client, row: &Row, args: Args) -> Result<(), String> {
+pub(crate) fn admit_scripted(state: &State, client: &Client, row: &Row, args: Args) -> Result<(), String> {
     if client.is_free() {
         return Ok(());
     }
@@ -88,7 +88,7 @@ pub fn check(state: &State, user: &User, db: usize, row: &Row, args: Args) -> Re
 }
 
 /// Whether `user` may run a request that can read any key.
-pub fn may_read_all(state: &State, user: &User, db: usize, row: &Row, args: Args) -> bool {
+pub(crate) fn may_read_all(state: &State, user: &User, db: usize, row: &Row, args: Args) -> bool {
     user.is_free()
         || !user.is_gone() && {
             let rules = user.rules();
@@ -161,7 +161,7 @@ impl<'a> KeyFilter<'a> {
 }
 
 /// The error text for a refused request; `verbose` names the database, key or channel.
-pub fn message(user: &User, row: &Row, args: Args, denied: Denied, verbose: bool) -> String {
+pub(crate) fn message(user: &User, row: &Row, args: Args, denied: Denied, verbose: bool) -> String {
     let text = String::from_utf8_lossy;
     let user = String::from_utf8_lossy(&user.name);
     match denied {
@@ -185,7 +185,7 @@ pub fn message(user: &User, row: &Row, args: Args, denied: Denied, verbose: bool
 }
 
 /// Records a failed login as `user` by a request named `verb`.
-pub fn note_wrong_password(state: &State, client: &Client, verb: &[u8], user: &[u8]) {
+pub(crate) fn note_wrong_password(state: &State, client: &Client, verb: &[u8], user: &[u8]) {
     let refusal = Refusal {
         reason: Reason::Auth,
         context: log_context(client),

@@ -5,7 +5,7 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
 
 /// Who sends the requests of a client.
-pub enum Caller {
+pub(crate) enum Caller {
     /// A connection, or this node itself.
     Socket,
     /// The program that embeds the node, the dashboard, or the State Server. It uses the commands' own names.
@@ -20,17 +20,17 @@ pub enum Caller {
 pub struct Peer {
     /// The version of the map under which the request was sent. One that arrives late may be meant for an earlier time in
     /// which this node served its keys.
-    pub known: u64,
+    pub(crate) known: u64,
     /// The version of the table of regions under which it was placed; `None` if it is placed here.
     pub(crate) regions: Option<u64>,
     /// Set with `refused` if that table is not this node's, and no earlier attempt has run.
     pub(crate) is_misrouted: bool,
     /// Which request it is, if its partition keeps a record of it.
-    pub attempt: Attempt,
+    pub(crate) attempt: Attempt,
     /// For a request on the whole keyspace: the partitions it covers.
     pub cover: Option<PartitionSet>,
     /// Set if the request did not run, as this node does not serve its keys.
-    pub refused: bool,
+    pub(crate) refused: bool,
     /// Set if the request has only read, later requests follow it, and its answer was too long to record. A retry would
     /// run it again, so the later requests must wait until the peer has the answer.
     pub(crate) is_unrecorded: bool,
@@ -41,7 +41,7 @@ pub struct Peer {
     /// Whether a replica may answer it: see `routing/nearby.rs`.
     pub(crate) reads_copy: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
-    pub strayed: Option<Box<Distributed>>,
+    pub(crate) strayed: Option<Box<Distributed>>,
 }
 
 impl Default for Peer {

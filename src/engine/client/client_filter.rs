@@ -37,7 +37,7 @@ enum Test {
 
 /// The types of clients in the CLIENT commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientKind {
+pub(crate) enum ClientKind {
     /// An ordinary client.
     Normal,
     /// A primary that this node replicates.
@@ -50,16 +50,16 @@ pub enum ClientKind {
 
 /// A filter for connections, which must pass all tests.
 #[derive(Default)]
-pub struct Filter {
+pub(crate) struct Filter {
     /// The tests, and for each whether it must succeed or fail.
     tests: Vec<(Test, bool)>,
     /// Whether to skip the calling connection, if specified.
-    pub skip_me: Option<bool>,
+    pub(crate) skip_me: Option<bool>,
 }
 
 impl Filter {
     /// Parses options from argument `at` on.
-    pub fn parse(state: &State, args: Args, mut at: usize) -> Result<Filter, CmdError> {
+    pub(crate) fn parse(state: &State, args: Args, mut at: usize) -> Result<Filter, CmdError> {
         let mut filter = Filter::default();
         while let Some(option) = args.get(at) {
             let Some(value) = args.get(at + 1) else { return Err(error::SYNTAX) };
@@ -103,7 +103,7 @@ impl Filter {
     }
 
     /// A filter for connections from the address `addr`.
-    pub fn of_addr(addr: &[u8]) -> Filter {
+    pub(crate) fn of_addr(addr: &[u8]) -> Filter {
         Filter { tests: vec![(Test::Addr(addr.to_vec()), true)], skip_me: Some(false) }
     }
 
@@ -153,7 +153,7 @@ impl Filter {
     }
 
     /// Whether a connection passes all tests, regardless of `skip_me`.
-    pub fn accepts(&self, state: &State, client: &ClientShared, now_ms: i64) -> bool {
+    pub(crate) fn accepts(&self, state: &State, client: &ClientShared, now_ms: i64) -> bool {
         self.tests.iter().all(|(test, wanted)| test.is_met(state, client, now_ms) == *wanted)
     }
 }
@@ -255,7 +255,7 @@ impl Test {
 }
 
 /// The type of a client.
-pub fn kind_of(client: &ClientShared) -> ClientKind {
+pub(crate) fn kind_of(client: &ClientShared) -> ClientKind {
     if client.has_flag(client_flag::FOLLOWER) {
         ClientKind::Replica
     } else if client.is_subscribed() {
@@ -296,7 +296,7 @@ fn flags_of(state: &State, client: &ClientShared) -> String {
 }
 
 /// The line for a connection in CLIENT LIST, including its line end.
-pub fn describe(state: &State, client: &ClientShared, now_ms: i64) -> String {
+pub(crate) fn describe(state: &State, client: &ClientShared, now_ms: i64) -> String {
     let labels = client.labels.lock().clone();
     let figures = &client.figures;
     let subscriptions = client.subscriptions.each_ref().map(|count| count.load(Relaxed));

@@ -7,15 +7,15 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// A WAIT request, on which the connection is blocked.
-pub struct WaitRequest {
+pub(crate) struct WaitRequest {
     /// How many replicas must have the writes.
-    pub wanted: usize,
+    pub(crate) wanted: usize,
     /// The deadline; `None` if it waits for ever.
-    pub deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 /// Work on other nodes or servers, done in a separate task while the connection is blocked.
-pub enum BackgroundJob {
+pub(crate) enum BackgroundJob {
     /// WAIT: counts replicas.
     Count(WaitRequest),
     /// WAITAOF: counts the replicas whose logs are synced. If the flag is set, it also waits for the logs of the
@@ -38,7 +38,7 @@ pub enum BackgroundJob {
 }
 
 /// The host names that a command needs the addresses of.
-pub struct Lookup {
+pub(crate) struct Lookup {
     pub(crate) hosts: Vec<String>,
     pub(crate) resume: Resume,
 }
@@ -50,7 +50,7 @@ type Resume = Box<dyn FnOnce(&State, &Resolved) + Send>;
 pub(crate) type Resolved = HashMap<String, Vec<IpAddr>>;
 
 /// What all nodes are asked for.
-pub enum Survey {
+pub(crate) enum Survey {
     /// Their replies to a command.
     Command(OwnedArgs),
     /// Their part in HOTKEYS.
@@ -61,22 +61,22 @@ pub enum Survey {
 
 /// The parameters of a MIGRATE request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Migration {
+pub(crate) struct Migration {
     /// The host of the destination server.
-    pub host: String,
+    pub(crate) host: String,
     /// The port of the destination server, unchecked: connecting to an invalid one fails.
-    pub port: String,
+    pub(crate) port: String,
     /// The database on the destination server.
-    pub db: i64,
+    pub(crate) db: i64,
     /// Maximum time to wait for each reply of the destination server.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// The keys to transfer.
-    pub keys: Vec<Vec<u8>>,
+    pub(crate) keys: Vec<Vec<u8>>,
     /// Whether to keep the keys on this server.
-    pub copy: bool,
+    pub(crate) copy: bool,
     /// Whether to replace existing keys on the destination server.
-    pub replace: bool,
+    pub(crate) replace: bool,
     /// The credentials for the destination server: a password, or a user name and a password; empty if there
     /// are none.
-    pub login: Vec<Vec<u8>>,
+    pub(crate) login: Vec<Vec<u8>>,
 }

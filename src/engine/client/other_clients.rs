@@ -25,25 +25,25 @@ use std::sync::atomic::Ordering::Relaxed;
 #[derive(Default)]
 pub(crate) struct OtherClients {
     /// The requests for other nodes, in the order of their replies.
-    pub questions: Vec<Question>,
+    pub(crate) questions: Vec<Question>,
     /// The clients that were killed or unblocked while they waited for a key of another node.
-    pub leaving: Vec<Leaving>,
+    pub(crate) leaving: Vec<Leaving>,
     /// Set if the client has asked for the slots. The other nodes must be told of that before the client connects to
     /// them.
-    pub asking: Option<Report>,
+    pub(crate) asking: Option<Report>,
 }
 
 /// A request that other nodes run on their own clients.
 pub(crate) struct Question {
     /// Random bytes that mark the reply's place in the output. This node's share of the reply follows them, in RESP2.
-    pub marker: Vec<u8>,
-    pub args: Vec<Vec<u8>>,
-    pub nodes: Vec<NodeId>,
-    pub total: Total,
+    pub(crate) marker: Vec<u8>,
+    pub(crate) args: Vec<Vec<u8>>,
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) total: Total,
     /// The protocol version of the whole reply.
-    pub proto: Proto,
+    pub(crate) proto: Proto,
     /// For [`Total::Target`]: the tracker that the connection gets back after an error.
-    pub tracker: Option<Arc<Tracker>>,
+    pub(crate) tracker: Option<Arc<Tracker>>,
 }
 
 /// How the shares of all nodes make one reply.

@@ -9,21 +9,21 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::warm::{Fetches, Refusal};
 use shoal_protocol::resp::OwnedArgs;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The request in flight.
 #[derive(Default)]
 pub struct InFlight {
     /// Set while it is blocked. No other request runs meanwhile.
-    pub blocked: Option<Blocked>,
+    pub(crate) blocked: Option<Blocked>,
     /// Whether its commands may block.
-    pub waiting: Waiting,
+    pub(crate) waiting: Waiting,
     /// Set if it found nothing and would block.
-    pub would_wait: Option<WouldWait>,
+    pub(crate) would_wait: Option<OwnedArgs>,
     /// A blocked request whose keys are now served elsewhere. It runs again before any other.
-    pub again: Option<OwnedArgs>,
+    pub(crate) again: Option<OwnedArgs>,
     /// Work that must be started for it, as it is blocked.
-    pub errand: Option<BackgroundJob>,
+    pub(crate) errand: Option<BackgroundJob>,
     /// How far it has come, if it runs in slices.
     pub(crate) progress: Option<Box<Progress>>,
     /// What is fetched from upstream for it, and for those after it.
@@ -59,9 +59,9 @@ pub struct InFlight {
     /// its batch, so the remaining requests are refused without waiting again.
     pub(crate) is_import_refused: bool,
     /// The node's horizon at a time when the request had arrived, if it has had to wait: see `place/locked.rs`.
-    pub horizon: Option<crate::state::transaction::Place>,
+    pub(crate) horizon: Option<crate::state::transaction::Place>,
     /// Whether it reads this node's copies.
-    pub reads_copy: bool,
+    pub(crate) reads_copy: bool,
     /// Whether its script has just been aborted on a replica, and has to run again at the primaries.
     pub(crate) needs_primary: bool,
     /// Set if it is a read of memcached that a copy may answer.
@@ -69,45 +69,35 @@ pub struct InFlight {
     /// Whether it covers only this node's share: see `place/aware.rs`. It says nothing of commands in scripts and transactions.
     pub(crate) is_for_share: bool,
     /// Whether a script runs its current command.
-    pub in_script: bool,
+    pub(crate) in_script: bool,
     /// Whether memory was used up when its script began.
-    pub script_oom: bool,
+    pub(crate) script_oom: bool,
     /// Whether messages in the inbox must be sent before its reply: see
     /// [`Client::hear_less`](super::Client::hear_less).
-    pub hears_less: bool,
+    pub(crate) hears_less: bool,
 }
 
 /// A blocked request.
-pub struct Blocked {
+pub(crate) struct Blocked {
     /// Its entry in the queues of the keys.
-    pub waiter: Arc<Waiter>,
+    pub(crate) waiter: Arc<Waiter>,
     /// Its deadline; `None` if it waits for ever.
-    pub deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// When to send it again, if no key changes before.
-    pub again_at: Option<Instant>,
+    pub(crate) again_at: Option<Instant>,
     /// The reply at the deadline.
-    pub nothing: Nothing,
+    pub(crate) nothing: Nothing,
     /// The timeout it was given.
-    pub timeout: Timeout,
+    pub(crate) timeout: Timeout,
     /// Whether the client wants no reply (CLIENT REPLY).
-    pub is_silent: bool,
+    pub(crate) is_silent: bool,
 }
 
 impl Blocked {
     /// When the wait ends if no key changes.
-    pub fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.deadline.into_iter().chain(self.again_at).min()
     }
-}
-
-/// A request that found nothing and would block.
-pub struct WouldWait {
-    /// The request to run again.
-    pub request: OwnedArgs,
-    /// Its timeout; `None` if it waits for ever.
-    pub timeout: Option<Duration>,
-    /// The reply at the deadline.
-    pub nothing: Nothing,
 }
 
 /// What a blocking command does if it finds nothing to take.
@@ -132,7 +122,7 @@ pub enum Waiting {
 
 impl Waiting {
     /// Whether the request has already waited.
-    pub fn has_waited(self) -> bool {
+    pub(crate) fn has_waited(self) -> bool {
         matches!(self, Waiting::Served { .. } | Waiting::Noted { waited: true })
     }
 }

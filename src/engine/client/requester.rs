@@ -14,23 +14,23 @@ use std::sync::Arc;
 
 /// All that a request takes from its connection.
 #[derive(Clone, Default)]
-pub struct Requester {
+pub(crate) struct Requester {
     /// The connection's id.
-    pub client: u64,
+    pub(crate) client: u64,
     /// The user whose rights apply to what the request runs; `None` if the connection may do everything.
-    pub user: Option<Arc<User>>,
+    pub(crate) user: Option<Arc<User>>,
     /// The database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// The protocol version of the reply.
-    pub proto: Proto,
+    pub(crate) proto: Proto,
     /// The tracker that records the keys read, if the client caches them.
-    pub tracker: Option<Arc<Tracker>>,
+    pub(crate) tracker: Option<Arc<Tracker>>,
     /// Whether CLIENT TRACKING is on, even if not for this request's keys.
     pub(crate) caches: bool,
     /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Whether it imports another server's data (CLIENT IMPORT-SOURCE).
-    pub imports: bool,
+    pub(crate) imports: bool,
     /// Whether memory was used up when its script was admitted.
     pub(crate) script_oom: bool,
     /// Whether the messages of the request wait for a release: see `settle/messages.rs`.

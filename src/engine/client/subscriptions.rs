@@ -13,7 +13,7 @@ pub(crate) type Changes = Arc<Mutex<Vec<(Topic, bool)>>>;
 /// The subscriptions of a connection. Sorted, so that leaving all of them is confirmed in an order that
 /// clients can expect.
 #[derive(Default)]
-pub struct Subscriptions {
+pub(crate) struct Subscriptions {
     channels: BTreeSet<Box<[u8]>>,
     patterns: BTreeSet<Box<[u8]>>,
     shards: BTreeSet<Box<[u8]>>,
@@ -50,24 +50,24 @@ impl Subscriptions {
     }
 
     /// Adds a name; false if it is there already.
-    pub fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
+    pub(crate) fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
         self.note(kind, name, true);
         self.of(kind).insert(name.into())
     }
 
     /// Removes a name; false if it is not there.
-    pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         self.note(kind, name, false);
         self.of(kind).remove(name)
     }
 
     /// Removes all names of a kind.
-    pub fn take(&mut self, kind: Kind) -> Vec<Box<[u8]>> {
+    pub(crate) fn take(&mut self, kind: Kind) -> Vec<Box<[u8]>> {
         std::mem::take(self.of(kind)).into_iter().inspect(|name| self.note(kind, name, false)).collect()
     }
 
     /// How many names of `kind` there are.
-    pub fn len(&self, kind: Kind) -> usize {
+    pub(crate) fn len(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel => self.channels.len(),
             Kind::Pattern => self.patterns.len(),
@@ -76,7 +76,7 @@ impl Subscriptions {
     }
 
     /// The count shown in confirmations, where channels and patterns are counted together.
-    pub fn counted_with(&self, kind: Kind) -> usize {
+    pub(crate) fn counted_with(&self, kind: Kind) -> usize {
         match kind {
             Kind::Shard => self.shards.len(),
             Kind::Channel | Kind::Pattern => self.channels.len() + self.patterns.len(),
@@ -85,7 +85,7 @@ impl Subscriptions {
 
     /// Whether there are no subscriptions.
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.channels.is_empty() && self.patterns.is_empty() && self.shards.is_empty()
     }
 }

@@ -10,13 +10,13 @@ impl Keys<'_> {
     /// Announces a change of `key`: counts it, clears its version number, tells its watchers, and publishes
     /// `event` of `class`.
     #[inline]
-    pub fn modified(&mut self, class: i64, event: &'static str, key: &[u8]) {
+    pub(crate) fn modified(&mut self, class: i64, event: &'static str, key: &[u8]) {
         self.note(class, event, key, true);
     }
 
     /// Records a change of `key` for replicas only. As in Redis, watchers and blocked clients do not hear of
     /// what consumers are given and acknowledge.
-    pub fn noted(&mut self, changes: u64, key: &[u8]) {
+    pub(crate) fn noted(&mut self, changes: u64, key: &[u8]) {
         if self.is_cache() && self.note_event("", key, true) {
             return;
         }
@@ -27,7 +27,7 @@ impl Keys<'_> {
     }
 
     /// Lets the clients that are blocked on `key` look at it again.
-    pub fn awake(&mut self, key: &[u8]) {
+    pub(crate) fn awake(&mut self, key: &[u8]) {
         let db = self.db;
         if self.enter(key).0.is_awaited(db, key) {
             self.rare().ready.push((db, key.into()));
@@ -37,7 +37,7 @@ impl Keys<'_> {
     /// Announces a change that keeps the version number: the value is the same, or was set together with its
     /// number.
     #[inline]
-    pub fn announce(&mut self, class: i64, event: &'static str, key: &[u8]) {
+    pub(crate) fn announce(&mut self, class: i64, event: &'static str, key: &[u8]) {
         self.note(class, event, key, false);
     }
 
@@ -89,7 +89,7 @@ impl Keys<'_> {
 
     /// Publishes an event that is not a change of its own.
     #[inline]
-    pub fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {
+    pub(crate) fn event(&mut self, class: i64, event: &'static str, key: &[u8]) {
         if (self.caches != 0 || self.is_replaying) && event == "expire" {
             self.note_own_lifetime(key);
         }
@@ -132,7 +132,7 @@ impl Keys<'_> {
     }
 
     /// Records that `reader` has read `key`.
-    pub fn remember(&mut self, key: &[u8], reader: Reader) {
+    pub(crate) fn remember(&mut self, key: &[u8], reader: Reader) {
         let reader = match reader {
             Reader::Node(node, _) => Reader::Node(node, Some(self.db as u32)),
             client => client,

@@ -22,19 +22,14 @@ const LACKS_PART: CmdError = CmdError::new("ERR a part of a value has not been f
 #[derive(Clone, Default)]
 pub struct Needed {
     /// The keys.
-    pub keys: Vec<Box<[u8]>>,
+    pub(crate) keys: Vec<Box<[u8]>>,
     /// The patterns, in the syntax of KEYS.
-    pub patterns: Vec<Box<[u8]>>,
+    pub(crate) patterns: Vec<Box<[u8]>>,
 }
 
 impl Needed {
-    /// Whether it is nothing.
-    pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.patterns.is_empty()
-    }
-
     /// Adds further keys and patterns; sorts them and removes duplicates.
-    pub fn extend(&mut self, more: Needed) {
+    pub(crate) fn extend(&mut self, more: Needed) {
         for (all, more) in [(&mut self.keys, more.keys), (&mut self.patterns, more.patterns)] {
             all.extend(more);
             all.sort_unstable();
@@ -47,9 +42,9 @@ impl Needed {
 /// discarded.
 #[derive(Default)]
 pub(crate) struct Lacking {
-    pub keys: Vec<Box<[u8]>>,
+    pub(crate) keys: Vec<Box<[u8]>>,
     /// For each value whose excerpt was not enough, the part that the run needs.
-    pub parts: HashMap<Box<[u8]>, Part>,
+    pub(crate) parts: HashMap<Box<[u8]>, Part>,
 }
 
 impl Lacking {
@@ -71,7 +66,7 @@ pub struct Fetched {
 
 impl Fetched {
     /// The copies contain what is `needed`.
-    pub fn new(needed: &Needed) -> Fetched {
+    pub(crate) fn new(needed: &Needed) -> Fetched {
         let known = needed.keys.iter().cloned().collect();
         Fetched { known, patterns: needed.patterns.clone(), ..Fetched::default() }
     }
@@ -89,7 +84,7 @@ impl Fetched {
 
 /// Whether KEYS with this pattern lists a key. A single star matches every key, also the empty one, which a
 /// glob would not.
-pub fn matches(pattern: &[u8], key: &[u8]) -> bool {
+pub(crate) fn matches(pattern: &[u8], key: &[u8]) -> bool {
     pattern == b"*" || glob_match(pattern, key, false)
 }
 
@@ -102,14 +97,14 @@ impl<'a> Keys<'a> {
 
     /// Marks the held partitions, of which there must be at least one, as scratch copies that contain the
     /// `fetched` keys.
-    pub fn copied(mut self, fetched: Fetched) -> Self {
+    pub(crate) fn copied(mut self, fetched: Fetched) -> Self {
         self.cover(self.held_set(), u64::MAX);
         self.rare().fetched = Some(fetched);
         self
     }
 
     /// Whether the held partitions are scratch copies.
-    pub fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         self.fetched().is_some()
     }
 
@@ -182,7 +177,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the scratch copies and their contents.
-    pub fn into_copies(self) -> (Held<'a>, Fetched) {
+    pub(crate) fn into_copies(self) -> (Held<'a>, Fetched) {
         (self.held, self.rare.and_then(|rare| rare.fetched).unwrap_or_default())
     }
 }

@@ -23,7 +23,7 @@ const MAX_READ_BYTES: usize = 1 << 20;
 impl<'a> Keys<'a> {
     /// Records the effects of a command for the replicas of the partitions it changed.
     #[inline(always)]
-    pub fn note_effects(&mut self, command: &Command, args: Args) {
+    pub(crate) fn note_effects(&mut self, command: &Command, args: Args) {
         if self.state.writes_effects() {
             self.note_changes(command, args);
         }
@@ -57,7 +57,7 @@ impl<'a> Keys<'a> {
 
     /// Records the new state of changed keys, if no command describes the change.
     #[inline]
-    pub fn note_states(&mut self) {
+    pub(crate) fn note_states(&mut self) {
         if self.state.writes_effects() && self.has_changed() {
             self.write_effects(None, Args::new(&[], &[]));
         }
@@ -80,7 +80,7 @@ impl<'a> Keys<'a> {
 
     /// If the running command has changed anything, replicas and upstream run `args` in its place. This is for commands
     /// that are not deterministic, or also use other partitions. `key` must be the key in `args`.
-    pub fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
+    pub(crate) fn replay_as<'k>(&mut self, args: impl ExactSizeIterator<Item = &'k [u8]>, key: &[u8]) {
         if self.has_written() {
             let words: Vec<&[u8]> = args.collect();
             self.copy_as(words.iter().copied(), key);
@@ -233,7 +233,7 @@ impl<'a> Keys<'a> {
 
     /// Lets [`Keys::record`] record an answer for each partition, as if that had been asked alone: OK, or the number of
     /// keys that [`Keys::count_share`] has counted.
-    pub fn answer_in_shares(&mut self) {
+    pub(crate) fn answer_in_shares(&mut self) {
         if self.held.len() > 1 {
             self.rare().shares = Some(BTreeMap::new());
         }
@@ -241,7 +241,7 @@ impl<'a> Keys<'a> {
 
     /// Counts `key` in the answer of its partition.
     #[inline]
-    pub fn count_share(&mut self, key: &[u8]) {
+    pub(crate) fn count_share(&mut self, key: &[u8]) {
         if let Some(shares) = self.rare.as_mut().and_then(|rare| rare.shares.as_mut()) {
             *shares.entry(self.state.keyspace.partition_of(self.db, key)).or_default() += 1;
         }
@@ -258,7 +258,7 @@ impl<'a> Keys<'a> {
     ///
     /// A request that has changed nothing can just run again. It is recorded only if later requests follow it
     /// ([`Attempt::is_followed`]). Returns false if such a read needs a record, but its answer is too long for one.
-    pub fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
+    pub(crate) fn record(&mut self, attempt: Attempt, out: &Output) -> bool {
         let cover = self.rare.as_ref().and_then(|rare| rare.cover);
         let mut is_recorded = true;
         let has_one_partition = self.held.len() == 1;
@@ -327,12 +327,12 @@ impl<'a> Keys<'a> {
 
     /// Returns the held partitions to a caller that continues with them. Serves no blocked clients and sends
     /// nothing.
-    pub fn into_held(self) -> Held<'a> {
+    pub(crate) fn into_held(self) -> Held<'a> {
         self.held
     }
 
     /// Returns the held partitions and the keys that are ready for blocked clients.
-    pub fn into_held_and_ready(mut self) -> (Held<'a>, Vec<DbKey>) {
+    pub(crate) fn into_held_and_ready(mut self) -> (Held<'a>, Vec<DbKey>) {
         self.stats.changes.add(self.dirty);
         self.count_memory();
         let ready = self.take_woken();

@@ -18,7 +18,7 @@ const MAX_EXPIRED: usize = 100;
 impl Keys<'_> {
     /// The hash of `key`, to read it.
     #[inline]
-    pub fn read_hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CmdError> {
+    pub(crate) fn read_hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CmdError> {
         let found = self.place_of_fields(key);
         self.count(key, found, !self.no_touch).map(|entry| object(entry)).transpose()
     }
@@ -26,7 +26,7 @@ impl Keys<'_> {
     /// Applies `change` to the hash of `key`; `None` if there is no such key. Call [`Keys::modified`]
     /// afterwards, and [`Keys::remove`] if the hash is empty then.
     #[inline]
-    pub fn change_hash<R>(
+    pub(crate) fn change_hash<R>(
         &mut self,
         key: &[u8],
         change: impl FnOnce(&mut Hash) -> R,
@@ -40,7 +40,11 @@ impl Keys<'_> {
     /// Applies `change` to the hash of `key`, or to a new one if there is none; `change` must not leave it
     /// empty.
     #[inline]
-    pub fn create_hash<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Hash) -> R) -> Result<R, CmdError> {
+    pub(crate) fn create_hash<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Hash) -> R,
+    ) -> Result<R, CmdError> {
         let (at, place) = match self.place_of_fields(key) {
             Some(found) => found,
             None => self.create::<Hash>(key, Hash::new),

@@ -17,7 +17,7 @@ const LONG: usize = 16 * 1024;
 
 /// Copies made in advance.
 #[derive(Default)]
-pub struct Longs(Vec<(*const [u8], Arc<Long>)>);
+pub(crate) struct Longs(Vec<(*const [u8], Arc<Long>)>);
 
 impl Longs {
     /// Whether a request may have strings to [copy](Longs::copy).
@@ -30,7 +30,7 @@ impl Longs {
     /// Copies the long ones among the strings `sent` for `key`, which take `extent` bytes together. `None` if
     /// the partition is locked, as the copies would be useless.
     #[inline]
-    pub fn copy<'v>(
+    pub(crate) fn copy<'v>(
         keyspace: &Keyspace,
         key: &[u8],
         extent: usize,
@@ -54,7 +54,7 @@ impl Longs {
 impl Keys<'_> {
     /// Provides the copies for the next command.
     #[inline(always)]
-    pub fn bring(&mut self, longs: Longs) {
+    pub(crate) fn bring(&mut self, longs: Longs) {
         if !longs.0.is_empty() {
             self.rare().longs = longs;
         }
@@ -62,7 +62,7 @@ impl Keys<'_> {
 
     /// The payload to store for a string that a client `sent`: the copy made in advance, if there is one.
     #[inline]
-    pub fn string<'v>(&mut self, sent: &'v [u8]) -> Payload<'v> {
+    pub(crate) fn string<'v>(&mut self, sent: &'v [u8]) -> Payload<'v> {
         if sent.len() > LONG
             && let Some(copy) = self.take_copy(sent)
         {

@@ -10,7 +10,7 @@ use crate::store::hasher::hash;
 impl<'a> Keys<'a> {
     /// Allows accesses to lock further partitions, waiting for them. Only for the script with the script lock; `known` is
     /// the version of the map under which it was sent.
-    pub fn grow_as_needed(&mut self, known: u64) {
+    pub(crate) fn grow_as_needed(&mut self, known: u64) {
         self.may_lock_more = true;
         self.known = known;
     }
@@ -45,7 +45,7 @@ impl<'a> Keys<'a> {
 
     /// Unlocks the partitions while `pause` runs and locks them again; returns whether this node still serves
     /// them. Only for a running script, while other requests are refused and housekeeping rests.
-    pub fn pause(&mut self, pause: &dyn Fn()) -> bool {
+    pub(crate) fn pause(&mut self, pause: &dyn Fn()) -> bool {
         let left: Vec<Left> = self.held.drain(..).map(|(number, guard)| Left::new(number, guard)).collect();
         pause();
         let mut are_ours = true;

@@ -19,7 +19,7 @@ pub enum Text<'a> {
 
 impl Text<'_> {
     /// The bytes.
-    pub fn bytes(&mut self) -> &[u8] {
+    pub(crate) fn bytes(&mut self) -> &[u8] {
         match self {
             Text::Bytes(bytes) => bytes,
             Text::Int(buffer, n) => buffer.format(*n).as_bytes(),
@@ -28,7 +28,7 @@ impl Text<'_> {
     }
 
     /// Its length in bytes.
-    pub fn len(&mut self) -> usize {
+    pub(crate) fn len(&mut self) -> usize {
         if let Text::Compressed(text, _) = self { text.plain_len() } else { self.bytes().len() }
     }
 
@@ -38,7 +38,7 @@ impl Text<'_> {
     }
 
     /// Whether it is empty.
-    pub fn is_empty(&mut self) -> bool {
+    pub(crate) fn is_empty(&mut self) -> bool {
         self.len() == 0
     }
 }
@@ -67,7 +67,7 @@ fn raw_payload(bytes: &mut Vec<u8>) -> Payload<'_> {
 ///
 /// A long string, which may grow by `more` bytes, is changed in place unless a reply still refers to it; a short one
 /// is built anew.
-pub fn edit<R>(
+pub(crate) fn edit<R>(
     entry: &mut Entry,
     more: usize,
     change: impl FnOnce(&mut Vec<u8>) -> R,
@@ -90,12 +90,17 @@ pub fn edit<R>(
 
 impl Keys<'_> {
     /// [`edit`] for the entry of `key`; `None` if there is no such string.
-    pub fn edit<R>(&mut self, key: &[u8], more: usize, change: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
+    pub(crate) fn edit<R>(
+        &mut self,
+        key: &[u8],
+        more: usize,
+        change: impl FnOnce(&mut Vec<u8>) -> R,
+    ) -> Option<R> {
         edit(self.entry_mut(key)?, more, change).ok()
     }
 
     /// Sets `key` to a string that stays `raw` whatever its length, and never becomes an integer.
-    pub fn put_raw(&mut self, key: &[u8], mut bytes: Vec<u8>, extras: Extras) {
+    pub(crate) fn put_raw(&mut self, key: &[u8], mut bytes: Vec<u8>, extras: Extras) {
         self.put(key, raw_payload(&mut bytes), extras);
         if let Some(entry) = self.entry_mut(key) {
             entry.set_raw();

@@ -8,9 +8,9 @@ use std::sync::Arc;
 /// The tracking state of a connection, including the effect of CLIENT CACHING on the next command.
 pub struct Tracked {
     /// The tracking mode and options.
-    pub tracker: Arc<Tracker>,
+    pub(crate) tracker: Arc<Tracker>,
     /// Whether CLIENT CACHING preceded this command or transaction.
-    pub caching: bool,
+    pub(crate) caching: bool,
 }
 
 impl Tracked {
@@ -20,7 +20,7 @@ impl Tracked {
     }
 
     /// Whether to track the keys that are read now.
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         match self.tracker.mode {
             Mode::All => true,
             Mode::OptIn => self.caching,
@@ -32,7 +32,12 @@ impl Tracked {
 
 /// Tracks the keys that a command has just read. For a script, its commands do this, so that only keys
 /// actually read are tracked. The caller must still hold the partitions.
-pub fn remember(keys: &mut crate::engine::keys::Keys, tracked: &Tracked, command: &Command, args: Args) {
+pub(crate) fn remember(
+    keys: &mut crate::engine::keys::Keys,
+    tracked: &Tracked,
+    command: &Command,
+    args: Args,
+) {
     if tracked.is_wanted() && command.flags.has(flag::READONLY) && !command.flags.has(flag::SCRIPT) {
         for spec in command.keys {
             spec.visit(args, &mut |at| keys.remember(&args[at], tracked.tracker.reader()));

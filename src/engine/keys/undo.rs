@@ -142,7 +142,7 @@ impl Keys<'_> {
     }
 
     /// Publishes a message once the run is certain.
-    pub fn defer(&mut self, mut message: Message) {
+    pub(crate) fn defer(&mut self, mut message: Message) {
         let Some(tentative) = self.tentative_mut() else { return self.publish(message) };
         if let Some(remote) = &tentative.remote {
             remote.place(&mut message);

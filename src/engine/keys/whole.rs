@@ -11,13 +11,13 @@ use std::ops::Range;
 impl Keys<'_> {
     /// Whether any partition is held.
     #[inline]
-    pub fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Restricts the command to some partitions, all of which this node must serve ([`Keys::is_uncovered`]).
     /// `known` is the version of the map by which they were chosen.
-    pub fn cover(&mut self, cover: PartitionSet, known: u64) {
+    pub(crate) fn cover(&mut self, cover: PartitionSet, known: u64) {
         self.known = known;
         self.rare().cover = Some(cover);
     }
@@ -40,12 +40,12 @@ impl Keys<'_> {
     }
 
     /// Whether this node did not serve a partition that the command had to visit, or a transaction was changing it.
-    pub fn is_uncovered(&self) -> bool {
+    pub(crate) fn is_uncovered(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.is_uncovered)
     }
 
     /// Visits every partition that the command covers, in order: those held, and the others one at a time.
-    pub fn each_partition(&mut self, mut visit: impl FnMut(u8, &mut Partition)) {
+    pub(crate) fn each_partition(&mut self, mut visit: impl FnMut(u8, &mut Partition)) {
         for partition in 0..=u8::MAX {
             self.visit(partition, |found| visit(partition, found));
         }
@@ -53,7 +53,7 @@ impl Keys<'_> {
 
     /// Looks at every partition that this node serves, for statistics. Answers that reveal no keys do not
     /// wait for replicas, so they work even if replicas are unreachable.
-    pub fn look_at_each(&mut self, mut look: impl FnMut(&mut Partition)) {
+    pub(crate) fn look_at_each(&mut self, mut look: impl FnMut(&mut Partition)) {
         self.look_at_numbered(|_, partition| look(partition));
     }
 
@@ -74,7 +74,7 @@ impl Keys<'_> {
     }
 
     /// Visits one partition, if the command covers it and this node serves it.
-    pub fn visit(&mut self, partition: u8, visit: impl FnOnce(&mut Partition)) {
+    pub(crate) fn visit(&mut self, partition: u8, visit: impl FnOnce(&mut Partition)) {
         let cover = self.rare.as_ref().and_then(|rare| rare.cover);
         if cover.is_some_and(|cover| !cover.contains(partition)) {
             return;
@@ -105,7 +105,7 @@ impl Keys<'_> {
 
     /// Visits one partition, held or not, whichever node serves it. Only for commands that hold all
     /// partitions or none.
-    pub fn with_partition<R>(&mut self, partition: u8, visit: impl FnOnce(&mut Partition) -> R) -> R {
+    pub(crate) fn with_partition<R>(&mut self, partition: u8, visit: impl FnOnce(&mut Partition) -> R) -> R {
         if let Some(at) = self.index_of(partition) {
             if !self.held[at].1.claims().is_empty() {
                 self.held[at].1.add_unconfirmed(&mut self.rare.get_or_insert_default().waits);
@@ -137,7 +137,7 @@ impl Keys<'_> {
     ///
     /// The memory of a cache with a quota always goes to that thread, and counts as freed as soon as it has left the
     /// cache. Otherwise the databases without a quota would be charged for it meanwhile, and evict.
-    pub fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
+    pub(crate) fn flush(&mut self, dbs: Range<usize>, in_thread: bool) {
         // First check that this node serves all covered partitions. Otherwise the request is refused and sent again,
         // and a second flush would also remove what was written in between.
         self.each_partition(|_, _| {});
@@ -203,7 +203,7 @@ impl Keys<'_> {
     }
 
     /// Removes `key` of `partition` if it has expired; for commands that find it while visiting partitions.
-    pub fn reap(&mut self, partition: u8, key: &[u8]) {
+    pub(crate) fn reap(&mut self, partition: u8, key: &[u8]) {
         if !self.may_expire() {
             return;
         }

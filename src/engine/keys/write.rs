@@ -12,7 +12,7 @@ use crate::store::value::Object;
 impl Keys<'_> {
     /// Sets the value of `key`, replacing any old one and its tags.
     #[inline]
-    pub fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
+    pub(crate) fn put(&mut self, key: &[u8], payload: Payload<'_>, extras: Extras) {
         self.put_tagged(key, payload, extras, Some(Tags::NONE));
     }
 
@@ -83,14 +83,14 @@ impl Keys<'_> {
     }
 
     /// Sets the object of `key`, replacing any old value.
-    pub fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
+    pub(crate) fn put_object(&mut self, key: &[u8], object: Object, expires_at: Option<i64>) {
         let extras = Extras { expires_at, ..Extras::default() };
         self.put(key, Payload::Object(object), extras);
     }
 
     /// Inserts an entry taken from elsewhere, under its own key, into database `db`. A lock on that key stays. An old
     /// value that is past its time expires first.
-    pub fn insert(&mut self, db: usize, mut entry: Entry) {
+    pub(crate) fn insert(&mut self, db: usize, mut entry: Entry) {
         use crate::store::table::Keyed;
         let selected_db = std::mem::replace(&mut self.db, db);
         self.forget_routed();
@@ -122,38 +122,38 @@ impl Keys<'_> {
     }
 
     /// Removes `key`; false if there is no such key.
-    pub fn remove(&mut self, key: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         self.discard(key, self.lazy_server_del())
     }
 
     /// Removes `key`; false if there is no such key. With `in_thread`, the lazy-free thread drops a large
     /// value.
-    pub fn discard(&mut self, key: &[u8], in_thread: bool) -> bool {
+    pub(crate) fn discard(&mut self, key: &[u8], in_thread: bool) -> bool {
         let Some((at, entry)) = self.take_out(key) else { return false };
         self.bury_entry(at, self.db, entry, in_thread);
         true
     }
 
     /// Removes `key` after a change took its last element. That change has already been announced.
-    pub fn remove_emptied(&mut self, key: &[u8]) {
+    pub(crate) fn remove_emptied(&mut self, key: &[u8]) {
         self.remove(key);
         self.event(crate::config::notify::GENERIC, "del", key);
     }
 
     /// [`Keys::remove_emptied`] if a change left the object at `key` `empty`.
-    pub fn remove_if_emptied(&mut self, key: &[u8], empty: bool) {
+    pub(crate) fn remove_if_emptied(&mut self, key: &[u8], empty: bool) {
         if empty {
             self.remove_emptied(key);
         }
     }
 
     /// Drops `garbage` in the lazy-free thread, or here once the partitions are unlocked.
-    pub fn dispose(&mut self, garbage: Garbage, in_thread: bool) {
+    pub(crate) fn dispose(&mut self, garbage: Garbage, in_thread: bool) {
         if in_thread { self.state.lazyfree.add(garbage) } else { self.rare().dead.push(garbage) }
     }
 
     /// Removes the entry of `key` and returns it.
-    pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<Entry> {
         self.take_with(key, None)
     }
 
@@ -207,20 +207,20 @@ impl Keys<'_> {
     }
 
     /// Sets or clears the expiry time of `key`; false if there is no such key.
-    pub fn set_expiry(&mut self, key: &[u8], expires_at: Option<i64>) -> bool {
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at: Option<i64>) -> bool {
         let Some(extras) = self.entry_mut(key).map(|entry| entry.extras()) else { return false };
         self.set_extras(key, Extras { expires_at, ..extras })
     }
 
     /// Sets the extras of `key`; false if there is no such key.
-    pub fn set_extras(&mut self, key: &[u8], extras: Extras) -> bool {
+    pub(crate) fn set_extras(&mut self, key: &[u8], extras: Extras) -> bool {
         let (db, now_ms) = (self.db, self.now_ms);
         let (partition, h) = self.enter(key);
         partition.dbs[db].set_extras(h, key, extras, now_ms)
     }
 
     /// The version number of `key`, assigned now if it has none; `None` if there is no such key.
-    pub fn version(&mut self, key: &[u8]) -> Option<u64> {
+    pub(crate) fn version(&mut self, key: &[u8]) -> Option<u64> {
         let (db, state, number) = (self.db, self.state, self.partition_of(key));
         let (partition, h) = self.enter(key);
         partition.dbs[db].version(h, key, || state.versions.next(number))

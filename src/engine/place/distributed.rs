@@ -9,13 +9,13 @@ use crate::state::scripts::Scripts;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// A request to run across nodes.
-pub struct Distributed {
+pub(crate) struct Distributed {
     /// The kind of request.
-    pub kind: RequestKind,
+    pub(crate) kind: RequestKind,
     /// The requests of a transaction, or the only request.
-    pub requests: Vec<(&'static Row, OwnedArgs)>,
+    pub(crate) requests: Vec<(&'static Row, OwnedArgs)>,
     /// The connection's watches, if this is its EXEC.
-    pub watching: Watching,
+    pub(crate) watching: Watching,
     /// How many of the requests the monitors have been shown already.
     pub(crate) shown: usize,
     /// Whether it is an attempt of a blocking request that has waited.
@@ -24,7 +24,7 @@ pub struct Distributed {
 
 /// Kinds of [`Distributed`] requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestKind {
+pub(crate) enum RequestKind {
     /// A command or script.
     Single,
     /// EXEC.
@@ -57,7 +57,7 @@ impl Distributed {
     }
 
     /// A command or script.
-    pub fn single(row: &'static Row, args: Args) -> Distributed {
+    pub(crate) fn single(row: &'static Row, args: Args) -> Distributed {
         let requests = vec![(row, OwnedArgs::from(args))];
         Distributed {
             kind: RequestKind::Single,
@@ -69,7 +69,7 @@ impl Distributed {
     }
 
     /// The queued commands of a transaction.
-    pub fn transaction(queue: &[(&'static Row, OwnedArgs)], watching: Watching) -> Distributed {
+    pub(crate) fn transaction(queue: &[(&'static Row, OwnedArgs)], watching: Watching) -> Distributed {
         Distributed {
             kind: RequestKind::Transaction,
             requests: queue.to_vec(),
@@ -81,7 +81,7 @@ impl Distributed {
 
     /// Whether a command may change several keys at once, so that replicas must get all of its changes or
     /// none.
-    pub fn changes_several(row: &Row) -> bool {
+    pub(crate) fn changes_several(row: &Row) -> bool {
         runs_script(row.command) || row.command.spread == Spread::Together
     }
 
@@ -96,13 +96,13 @@ impl Distributed {
     }
 
     /// Whether it may block for long.
-    pub fn may_wait(&self) -> bool {
+    pub(crate) fn may_wait(&self) -> bool {
         self.kind == RequestKind::Single
             && self.requests.iter().any(|(row, _)| row.command.flags.has(flag::BLOCKING))
     }
 
     /// Whether it makes no changes, so that it can run again if its outcome is unknown.
-    pub fn changes_nothing(&self) -> bool {
+    pub(crate) fn changes_nothing(&self) -> bool {
         !self.requests.iter().any(|(row, _)| row.command.may_change())
     }
 }

@@ -4,7 +4,7 @@ use super::distributed::Distributed;
 use super::upstream::Proxied;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
-pub use crate::engine::client::Requester;
+pub(crate) use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, spec};
@@ -63,7 +63,7 @@ pub(crate) fn recycle(answered: &mut [Forwarded]) {
 /// The requests of a connection's batch that are answered elsewhere.
 pub struct Pipeline {
     /// The requests for other nodes, in the order of their replies.
-    pub forwarded: Vec<Forwarded>,
+    pub(crate) forwarded: Vec<Forwarded>,
     /// The version of the map before the first of them was routed. Requests that are routed by different maps may take
     /// different ways to one key.
     pub(crate) routed_under: u64,
@@ -74,15 +74,15 @@ pub struct Pipeline {
     /// In which order they are sent.
     pub(crate) waves: Waves,
     /// Whether one of them has a part for this node. Further requests must wait until that has run.
-    pub has_local_part: bool,
+    pub(crate) has_local_part: bool,
     /// Whether requests after the last one must wait for its answer.
-    pub ends_batch: bool,
+    pub(crate) ends_batch: bool,
     /// The requests for upstream servers, in proxy mode. Their replies follow those of the forwarded requests.
     pub(crate) proxied: Option<Box<Proxied>>,
     /// Whether the upstream servers have already been asked for the description that the next request needs.
     pub(crate) is_described: bool,
     /// The expected size of an answer in bytes, estimated from earlier batches.
-    pub answer_bytes: usize,
+    pub(crate) answer_bytes: usize,
     /// Whether the answers of the last batch were so long that recording them for retries costs more than a round trip.
     /// Changes then wait for earlier reads of their keys instead (`waves.rs`).
     pub(crate) has_long_answers: bool,
@@ -188,13 +188,13 @@ impl Pipeline {
 /// A request that is being answered elsewhere.
 pub struct Forwarded {
     /// The position of its reply in the output.
-    pub mark: Mark,
+    pub(crate) mark: Mark,
     /// The requests to single nodes.
-    pub parts: Parts,
+    pub(crate) parts: Parts,
     /// How to make one reply of the answers.
-    pub merge: Merge,
+    pub(crate) merge: Merge,
     /// Whether the client wants no reply (CLIENT REPLY).
-    pub is_silent: bool,
+    pub(crate) is_silent: bool,
     /// Whether it counts as a request of the client once it is answered.
     pub(crate) is_counted: bool,
     /// Whether a replica near this gateway may answer it: see `routing/nearby.rs`.
@@ -202,13 +202,13 @@ pub struct Forwarded {
     /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
     pub(crate) wave: u16,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
-    pub distributed: Option<Box<Distributed>>,
+    pub(crate) distributed: Option<Box<Distributed>>,
     /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
     pub(crate) sharding: Sharding,
     /// Set if it is a flush, during which no key may move.
     pub(crate) flush: Option<Flush>,
     /// Who has sent it, with its user, database and protocol.
-    pub caller: Requester,
+    pub(crate) caller: Requester,
 }
 
 impl Forwarded {
@@ -238,27 +238,27 @@ impl Forwarded {
 }
 
 /// The parts of a request: nearly always one.
-pub type Parts = SmallVec<[Part; 1]>;
+pub(crate) type Parts = SmallVec<[Part; 1]>;
 
 /// The part of a request that goes to one node.
 pub struct Part {
     /// The receiver.
-    pub target: Target,
+    pub(crate) target: Target,
     /// The request, or the queued requests of a transaction.
-    pub requests: SmallVec<[OwnedArgs; 1]>,
+    pub(crate) requests: SmallVec<[OwnedArgs; 1]>,
     /// The kind of request.
-    pub form: Form,
+    pub(crate) form: Form,
     /// Whether it changes nothing, so that it may be sent again if it is unknown whether it ran.
-    pub is_repeatable: bool,
+    pub(crate) is_repeatable: bool,
     /// Whether its partitions keep records of it: then it may be sent again, too, and runs only once.
-    pub is_recorded: bool,
+    pub(crate) is_recorded: bool,
     /// For [`Merge::Places`]: the positions of this part's keys in the whole request.
-    pub places: Vec<usize>,
+    pub(crate) places: Vec<usize>,
 }
 
 /// The kind of request in a [`Part`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
+pub(crate) enum Form {
     /// A command.
     Single,
     /// A command that may block. It is not sent itself, but as attempts (`routing/blocking.rs`). The token is always 0.
@@ -271,14 +271,14 @@ pub enum Form {
 
 impl Form {
     /// The token of a request that may block.
-    pub fn token(self) -> Option<u64> {
+    pub(crate) fn token(self) -> Option<u64> {
         if let Form::Blocking(token) = self { Some(token) } else { None }
     }
 }
 
 /// The receiver of a [`Part`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Target {
+pub(crate) enum Target {
     /// The primary of this partition.
     Partition(u8),
     /// The primary of these partitions, for these partitions only: so each is counted or flushed exactly once
@@ -296,7 +296,7 @@ impl Target {
     }
 
     /// The partitions it names.
-    pub fn partitions(self) -> Vec<u8> {
+    pub(crate) fn partitions(self) -> Vec<u8> {
         match self {
             Target::Partition(partition) => vec![partition],
             Target::Partitions(partitions) => partitions.iter().collect(),
@@ -315,7 +315,7 @@ impl Target {
 }
 
 /// Groups partitions by their primary according to `map`; `None` for those without a primary.
-pub fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>, PartitionSet> {
+pub(crate) fn by_primary(all: PartitionSet, map: &Metadata) -> BTreeMap<Option<NodeId>, PartitionSet> {
     let mut shares: BTreeMap<Option<NodeId>, PartitionSet> = BTreeMap::new();
     // A simulated map has fewer partitions.
     for partition in all.iter().take_while(|partition| usize::from(*partition) < map.partitions.len()) {
@@ -337,7 +337,7 @@ impl Part {
     }
 
     /// A part with a single request.
-    pub fn new(target: Target, command: &Command, args: Args) -> Part {
+    pub(crate) fn new(target: Target, command: &Command, args: Args) -> Part {
         Part::of_command(target, command, copy(args, None))
     }
 

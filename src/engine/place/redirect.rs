@@ -13,7 +13,7 @@ use crate::state::keyspace::partition::{partition_of, slot};
 use shoal_protocol::resp::Args;
 
 /// Whether requests for other nodes' keys are answered with a redirection instead of being forwarded.
-pub fn redirects(state: &State) -> bool {
+pub(crate) fn redirects(state: &State) -> bool {
     state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved" && !state.cluster.is_gateway()
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn is_redirected(state: &State, client: &Client) -> bool {
 
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections
 /// are on.
-pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
+pub(crate) fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<CmdError> {
     // Clients route by slot, so keys that lie elsewhere, in an unsharded database or a region, are never redirected.
     let (sharding, db) = (context.state.keyspace.sharding(), context.client.present_db());
     let is_unsharded = sharding.home(db).is_some();
@@ -64,7 +64,7 @@ pub fn moved(context: &RequestContext, command: &Command, args: Args) -> Option<
 
 /// The nodes with complete copies of a partition, in the order in which clients should ask them: the primary
 /// first, unless it is `lost`. One of the others will soon take its place, and holds requests until then.
-pub fn to_ask(assignment: &Assignment, lost: &VecSet<NodeId>) -> Vec<NodeId> {
+pub(crate) fn to_ask(assignment: &Assignment, lost: &VecSet<NodeId>) -> Vec<NodeId> {
     let mut nodes = assignment.in_sync.clone();
     nodes.cold_sort_by_key(|node| lost.contains(node));
     nodes

@@ -27,7 +27,11 @@ use smallvec::{SmallVec, smallvec};
 use std::sync::atomic::Ordering;
 
 /// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
-pub fn forward_transaction(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
+pub(crate) fn forward_transaction(
+    context: &mut RequestContext,
+    multi: &Multi,
+    held: &Held<'_>,
+) -> Option<Flow> {
     if !context.state.cluster.is_on() {
         return None;
     }

@@ -35,9 +35,9 @@ const VERSION_LIFETIME_MS: u64 = 1000;
 /// if the servers only have to be probed, asked for a description, or told of the connection's subscriptions.
 #[derive(Default)]
 pub(crate) struct Proxied {
-    pub requests: Vec<Request>,
+    pub(crate) requests: Vec<Request>,
     /// What the servers are to be asked about for the next request.
-    pub subject: Option<Subject>,
+    pub(crate) subject: Option<Subject>,
     /// The arguments of all requests, one after the other. `spans` has the position of each.
     bytes: Vec<u8>,
     spans: Vec<Span>,
@@ -46,12 +46,12 @@ pub(crate) struct Proxied {
 /// A request for the upstream servers.
 pub(crate) struct Request {
     /// The position of its reply in the output.
-    pub mark: Mark,
-    pub db: usize,
-    pub proto: Proto,
+    pub(crate) mark: Mark,
+    pub(crate) db: usize,
+    pub(crate) proto: Proto,
     /// Whether the client wants no reply.
-    pub is_silent: bool,
-    pub form: Form,
+    pub(crate) is_silent: bool,
+    pub(crate) form: Form,
     words: Range<usize>,
 }
 

@@ -90,11 +90,11 @@ enum Event<'a> {
 #[derive(Default)]
 pub(crate) struct Report {
     /// How much is written down.
-    pub detail: Detail,
+    pub(crate) detail: Detail,
     /// Whether the request has turned into a distributed transaction, which counts itself.
-    pub is_counted: bool,
+    pub(crate) is_counted: bool,
     /// Whether the brief form may be used, if the figures fit. It never is for a blocking request.
-    pub may_be_brief: bool,
+    pub(crate) may_be_brief: bool,
     /// For how many ns the request has run, and its hits and misses. The rest is in `events`.
     nanos: u64,
     hits_and_misses: [u64; 2],

@@ -20,15 +20,15 @@ pub(crate) const WAIT_EVENT: &str = "reply-wait";
 #[derive(Default)]
 pub(crate) struct Stopwatch {
     /// Where they count; `None` for the node's own clients.
-    pub service: Option<Service>,
+    pub(crate) service: Option<Service>,
     /// Whether their replies had to wait after they had run.
-    pub has_waited: bool,
+    pub(crate) has_waited: bool,
     /// How many have been taken from the input.
     requests: u64,
     /// When they arrived, by [`uptime_ns`].
     since_ns: u64,
     /// When further input arrived, which lies unread while these wait for other nodes.
-    pub queued_ns: Option<u64>,
+    pub(crate) queued_ns: Option<u64>,
 }
 
 impl Stopwatch {

@@ -12,10 +12,10 @@
 pub(crate) mod promises;
 pub(crate) mod vain;
 
-pub use vain::Vain;
+pub(crate) use vain::Vain;
 
 use crate::engine::admit::permission;
-use crate::engine::client::{Blocked, Client, ReplyMode, Waiting, WouldWait};
+use crate::engine::client::{Blocked, Client, ReplyMode, Waiting};
 use crate::engine::context::RequestContext;
 use crate::engine::error::{self, CmdError};
 use crate::engine::keys::{Keys, Routed};
@@ -81,7 +81,7 @@ impl Nothing {
     }
 
     /// Writes this reply.
-    pub fn reply(self, out: &mut Output) {
+    pub(crate) fn reply(self, out: &mut Output) {
         match self {
             Nothing::Array => out.null_array(),
             Nothing::Null => out.null(),
@@ -100,9 +100,9 @@ impl Nothing {
 #[derive(Clone, Copy, Debug)]
 pub struct Timeout {
     /// The limit; `None` waits for ever.
-    pub limit: Option<Duration>,
+    pub(crate) limit: Option<Duration>,
     /// The time after which the request may succeed even if no key has changed. It is then sent again.
-    pub again: Option<Duration>,
+    pub(crate) again: Option<Duration>,
     /// The position of the timeout among the arguments.
     at: usize,
     unit: Unit,
@@ -116,16 +116,16 @@ enum Unit {
 
 impl Timeout {
     /// No limit, and no argument that would name one.
-    pub const NEVER: Timeout = Timeout { limit: None, again: None, at: 0, unit: Unit::Ms };
+    pub(crate) const NEVER: Timeout = Timeout { limit: None, again: None, at: 0, unit: Unit::Ms };
 
     /// The deadline if the wait starts now; `None` if there is no limit.
-    pub fn deadline(self) -> Option<Instant> {
+    pub(crate) fn deadline(self) -> Option<Instant> {
         self.limit.and_then(|limit| Instant::now().checked_add(limit))
     }
 }
 
 /// Parses the argument at `at` as a timeout in seconds, which may have a fraction; 0 waits for ever.
-pub fn timeout(args: Args, at: usize) -> Result<Timeout, CmdError> {
+pub(crate) fn timeout(args: Args, at: usize) -> Result<Timeout, CmdError> {
     Ok(Timeout { limit: seconds(&args[at])?, again: None, at, unit: Unit::Seconds })
 }
 
@@ -155,7 +155,7 @@ fn limit(ms: u64) -> Result<Option<Duration>, CmdError> {
 }
 
 /// Parses the argument at `at` as a timeout in whole ms; 0 waits for ever.
-pub fn timeout_ms(args: Args, at: usize) -> Result<Timeout, CmdError> {
+pub(crate) fn timeout_ms(args: Args, at: usize) -> Result<Timeout, CmdError> {
     let ms = parse::int(&args[at]).map_err(|_| error::BAD_TIMEOUT_MS)?;
     let ms = u64::try_from(ms).map_err(|_| error::NEGATIVE_TIMEOUT)?;
     Ok(Timeout { limit: limit(ms)?, again: None, at, unit: Unit::Ms })
@@ -176,7 +176,7 @@ pub(crate) fn asks_to_wait(args: Args) -> bool {
 /// Blocks the connection until a change of one of `keys` lets `request` succeed, or until `timeout`.
 ///
 /// The caller holds the keys' partitions. Where waiting is not allowed, `nothing` is written at once.
-pub fn wait<'k>(
+pub(crate) fn wait<'k>(
     cx: &mut Cx,
     request: Args,
     keys: impl IntoIterator<Item = &'k [u8]>,
@@ -191,7 +191,7 @@ pub fn wait<'k>(
         }
         Waiting::Noted { .. } => {
             let request = OwnedArgs::from(request);
-            cx.client.request.would_wait = Some(WouldWait { request, timeout: timeout.limit, nothing });
+            cx.client.request.would_wait = Some(request);
             return;
         }
         Waiting::Allowed => {}
@@ -261,7 +261,7 @@ fn again(blocked: &Blocked) -> OwnedArgs {
 
 /// The value of `key`, one of several keys to take from. A request that has already waited ignores keys of
 /// another type.
-pub fn one_of_several<'k, T: Stored>(
+pub(crate) fn one_of_several<'k, T: Stored>(
     keys: &'k mut Keys<'_>,
     waiting: Waiting,
     key: &[u8],
@@ -273,7 +273,7 @@ pub fn one_of_several<'k, T: Stored>(
 }
 
 /// Serves the clients that wait for `ready` keys. The caller holds no partition.
-pub fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
+pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
     let mut ready = VecDeque::from(ready);
     let mut mailed = 0;
     while let Some((db, key)) = ready.pop_front() {
@@ -511,7 +511,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
 }
 
 /// Removes a cancelled waiter from its queues, now or soon. The caller holds no partition.
-pub fn leave_queues(state: &State, waiter: &Arc<Waiter>) {
+pub(crate) fn leave_queues(state: &State, waiter: &Arc<Waiter>) {
     for (at, key) in waiter.keys.iter().enumerate() {
         let (number, waiter) = (state.keyspace.partition_of(waiter.db, key), Arc::clone(waiter));
         state.keyspace.work_in(number, move |partition| partition.dequeue(&waiter, &waiter.keys[at]));
@@ -532,7 +532,7 @@ pub fn end(state: &State, client: &mut Client) {
 }
 
 /// Ends the wait of a connection whose request must be sent again, and stores that request in `client`.
-pub fn ask_again(state: &State, client: &mut Client) {
+pub(crate) fn ask_again(state: &State, client: &mut Client) {
     if let Some(blocked) = &client.request.blocked {
         leave_queues(state, &blocked.waiter);
         client.request.again = Some(again(blocked));
@@ -546,7 +546,7 @@ pub fn ask_again(state: &State, client: &mut Client) {
 
 /// Ends a wait that is [due](Blocked::due): writes the reply to a request without result, which counts as a
 /// call, or has the request sent again. False if the request is being served at this moment.
-pub fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mut Output) -> bool {
+pub(crate) fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mut Output) -> bool {
     let Some(blocked) = &client.request.blocked else { return true };
     if !blocked.waiter.cancel() {
         return false;
@@ -567,7 +567,7 @@ pub fn end_due(state: &State, stats: &WorkerStats, client: &mut Client, out: &mu
 }
 
 /// Writes the reply to a request whose wait CLIENT UNBLOCK ends.
-pub fn answer_unblocked(
+pub(crate) fn answer_unblocked(
     state: &State,
     stats: &WorkerStats,
     how: Unblock,
@@ -603,7 +603,7 @@ fn takes_jobs(number: usize) -> bool {
 }
 
 /// Cancels a connection's wait; false if the request is being served at this moment.
-pub fn cancel(state: &State, client: &mut Client) -> bool {
+pub(crate) fn cancel(state: &State, client: &mut Client) -> bool {
     let Some(blocked) = &client.request.blocked else { return true };
     let cancelled = blocked.waiter.cancel();
     if cancelled {

@@ -37,7 +37,7 @@ pub fn leave(state: &State, client: &mut Client) {
 
 /// Whether no watched key has changed or expired since WATCH. The caller must hold the partitions of these
 /// keys.
-pub fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
+pub(crate) fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
     let unchanged = |flag: &AtomicBool| !flag.load(Ordering::Relaxed);
     // These have come with a forwarded transaction, which has one partition.
     let holds =
@@ -48,7 +48,7 @@ pub fn watches_hold(watching: &Watching, keys: &Keys<'_>) -> bool {
 }
 
 /// Removes the watches of a connection, possibly with a delay. The caller must not hold a partition.
-pub fn end_watches(state: &State, watching: Watching) {
+pub(crate) fn end_watches(state: &State, watching: Watching) {
     for (db, key) in watching.keys {
         let changed = Arc::clone(&watching.changed);
         let number = state.keyspace.partition_of(db, &key);

@@ -107,17 +107,17 @@ fn script_lock<'s>(cx: &mut Cx<'s, '_>) -> Result<Option<ScriptLock<'s>>, Ended>
 /// A script to run.
 pub struct Script<'a> {
     /// Its virtual machine.
-    pub vm: &'a Vm,
+    pub(crate) vm: &'a Vm,
     /// The compiled function.
-    pub function: &'a Compiled,
+    pub(crate) function: &'a Compiled,
     /// Its name in errors: a digest, or a function's name.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// Its declared flags.
-    pub flags: ScriptFlags,
+    pub(crate) flags: ScriptFlags,
     /// How it receives keys and arguments.
-    pub style: Style,
+    pub(crate) style: Style,
     /// Whether a read-only command called it.
-    pub read_only: bool,
+    pub(crate) read_only: bool,
 }
 
 /// The keys and arguments of `EVAL script numkeys key ... arg ...`.
@@ -549,7 +549,7 @@ pub fn log(level: i64, text: &str) {
 
 /// The error for other clients while a script exceeds its time. Clients of other nodes are told which node is
 /// busy.
-pub fn busy(state: &State, is_peer: bool) -> CmdError {
+pub(crate) fn busy(state: &State, is_peer: bool) -> CmdError {
     let is_function = state.scripts.slow(|slow| slow.is_some_and(|(slow, _)| slow.is_function));
     let cluster = &state.cluster;
     let at = if is_peer { format!(" at node {}", cluster.map().name(cluster.me())) } else { String::new() };

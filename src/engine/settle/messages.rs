@@ -34,11 +34,11 @@ const UNPLACED: Position = Position { forwarded_before: usize::MAX, is_forwarded
 #[derive(Default)]
 pub(crate) struct Messages {
     /// The change of subscriptions that other nodes have to hear of.
-    pub interest: Option<Interest>,
+    pub(crate) interest: Option<Interest>,
     /// Whether it waits until [a gap](State::may_have_gap) is ruled out.
-    pub may_have_gap: bool,
+    pub(crate) may_have_gap: bool,
     /// The replies that a member has to fill in.
-    pub queries: Queries,
+    pub(crate) queries: Queries,
     /// The steps to release. A *step* is what one request has left: the holds of its notices, or messages that it has
     /// published.
     steps: Vec<(Position, ReleasedRequest)>,

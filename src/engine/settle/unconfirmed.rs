@@ -43,7 +43,7 @@ pub(crate) struct Unconfirmed {
     /// again after it.
     has_rerunnable_script: bool,
     /// How many messages its scripts and transactions have published. These count as changes: they must not be sent twice.
-    pub published: u32,
+    pub(crate) published: u32,
 }
 
 struct Entry {
@@ -289,15 +289,15 @@ pub(crate) type Inserts = SmallVec<[(Mark, Bytes); 1]>;
 #[derive(Default)]
 pub(crate) struct Answered {
     /// The requests.
-    pub requests: Vec<Forwarded>,
+    pub(crate) requests: Vec<Forwarded>,
     /// The answer to each, and its place in the output.
-    pub answers: Inserts,
+    pub(crate) answers: Inserts,
     /// The indexes of those that this node has answered itself, and has yet to confirm; ascending.
-    pub unconfirmed: Vec<usize>,
+    pub(crate) unconfirmed: Vec<usize>,
     /// What the distributed transactions among them may have changed.
-    pub footprints: Vec<Footprint>,
+    pub(crate) footprints: Vec<Footprint>,
     /// Whether a request of the batch has failed the check of the lease.
-    pub has_lapsed: bool,
+    pub(crate) has_lapsed: bool,
 }
 
 /// What takes the place of a reply that was not confirmed, or of a forwarded request.

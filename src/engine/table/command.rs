@@ -20,60 +20,60 @@ use smallvec::SmallVec;
 /// The context of a command's function. The node and its partitions live for `'s`, the connection for `'c`.
 pub struct Cx<'s, 'c> {
     /// The state of the node.
-    pub state: &'s State,
+    pub(crate) state: &'s State,
     /// The counters of this worker.
-    pub stats: &'s WorkerStats,
+    pub(crate) stats: &'s WorkerStats,
     /// The state of the connection.
-    pub client: &'c mut Client,
+    pub(crate) client: &'c mut Client,
     /// The partitions entered for this command.
-    pub keys: &'c mut Keys<'s>,
+    pub(crate) keys: &'c mut Keys<'s>,
     /// The output for the reply.
-    pub out: &'c mut Output,
+    pub(crate) out: &'c mut Output,
     /// The worker's clock.
-    pub clock: &'c mut Clock,
+    pub(crate) clock: &'c mut Clock,
     /// Lets the worker serve its other connections for a moment, if that is possible here.
-    pub pause: Option<&'c dyn Fn()>,
+    pub(crate) pause: Option<&'c dyn Fn()>,
     /// The row of the current command.
-    pub command: &'static Command,
+    pub(crate) command: &'static Command,
 }
 
 /// The function of a command.
-pub type Run = fn(&mut Cx, Args) -> Result<(), CmdError>;
+pub(crate) type Run = fn(&mut Cx, Args) -> Result<(), CmdError>;
 
 /// A row of the command table.
 pub struct Command {
     /// The name in lower case; for a subcommand, `container|name`.
     pub name: &'static str,
     /// Number of arguments, including the name (and subcommand); if negative, the minimum.
-    pub arity: i32,
+    pub(crate) arity: i32,
     /// What the command may do and where it may be called.
     pub flags: Flags,
     /// The positions of keys among the arguments, and the access to them.
     pub keys: &'static [KeySpec],
     /// The documentation group, for most commands also an ACL category.
-    pub group: Group,
+    pub(crate) group: Group,
     /// ACL categories in addition to those that follow from group and flags.
-    pub categories: Categories,
+    pub(crate) categories: Categories,
     /// The Redis version that introduced the command.
-    pub since: &'static str,
+    pub(crate) since: &'static str,
     /// A one-line description.
     pub summary: &'static str,
     /// The time a request takes, depending on how many elements, fields or keys it concerns.
-    pub complexity: &'static str,
+    pub(crate) complexity: &'static str,
     /// The Redis version that deprecated the command, and what to use instead.
-    pub deprecated: Option<(&'static str, &'static str)>,
+    pub(crate) deprecated: Option<(&'static str, &'static str)>,
     /// What later versions of Redis or Valkey added: the version and the change, in ascending order.
-    pub history: &'static [(&'static str, &'static str)],
+    pub(crate) history: &'static [(&'static str, &'static str)],
     /// The arguments in Redis's notation.
     pub syntax: &'static str,
     /// The command tips of COMMAND INFO: how cluster-aware clients should send requests and handle replies.
-    pub tips: &'static [&'static str],
+    pub(crate) tips: &'static [&'static str],
     /// The databases that requests refer to by number.
-    pub databases: Databases,
+    pub(crate) databases: Databases,
     /// The arguments that name channels.
-    pub channels: Channels,
+    pub(crate) channels: Channels,
     /// How a request is executed if its data is on several nodes.
-    pub spread: Spread,
+    pub(crate) spread: Spread,
     /// What the engine can find out about a request without running it.
     pub(crate) inspect: &'static Inspect,
     /// Its [`Fact`]s, one bit each.
@@ -87,7 +87,7 @@ pub struct Command {
     /// How its reply differs in RESP3.
     pub(crate) shape: &'static ReplyShape,
     /// The function that runs the command.
-    pub run: Run,
+    pub(crate) run: Run,
     /// The subcommands of a container.
     pub subcommands: &'static [Command],
 }
@@ -124,25 +124,30 @@ pub const fn command(name: &'static str, arity: i32, group: Group, run: Run) -> 
 
 impl Command {
     /// Sets the flags.
-    pub const fn flags(mut self, flags: Flags) -> Self {
+    pub(crate) const fn flags(mut self, flags: Flags) -> Self {
         self.flags = flags;
         self
     }
 
     /// Sets the positions of keys.
-    pub const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
+    pub(crate) const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
         self.keys = keys;
         self
     }
 
     /// Adds ACL categories.
-    pub const fn categories(mut self, categories: Categories) -> Self {
+    pub(crate) const fn categories(mut self, categories: Categories) -> Self {
         self.categories = categories;
         self
     }
 
     /// Sets the documentation.
-    pub const fn doc(mut self, since: &'static str, syntax: &'static str, summary: &'static str) -> Self {
+    pub(crate) const fn doc(
+        mut self,
+        since: &'static str,
+        syntax: &'static str,
+        summary: &'static str,
+    ) -> Self {
         self.since = since;
         self.syntax = syntax;
         self.summary = summary;
@@ -150,43 +155,43 @@ impl Command {
     }
 
     /// Sets the complexity.
-    pub const fn complexity(mut self, complexity: &'static str) -> Self {
+    pub(crate) const fn complexity(mut self, complexity: &'static str) -> Self {
         self.complexity = complexity;
         self
     }
 
     /// Records since which Redis version the command is deprecated, and what to use instead.
-    pub const fn deprecated(mut self, since: &'static str, instead: &'static str) -> Self {
+    pub(crate) const fn deprecated(mut self, since: &'static str, instead: &'static str) -> Self {
         self.deprecated = Some((since, instead));
         self
     }
 
     /// Sets what later versions added.
-    pub const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Self {
+    pub(crate) const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Self {
         self.history = history;
         self
     }
 
     /// Sets the tips.
-    pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
     /// Sets the databases that requests refer to by number.
-    pub const fn databases(mut self, databases: Databases) -> Self {
+    pub(crate) const fn databases(mut self, databases: Databases) -> Self {
         self.databases = databases;
         self
     }
 
     /// Sets the arguments that name channels.
-    pub const fn channels(mut self, channels: Channels) -> Self {
+    pub(crate) const fn channels(mut self, channels: Channels) -> Self {
         self.channels = channels;
         self
     }
 
     /// Sets how a request is executed if its data is on several nodes.
-    pub const fn spread(mut self, spread: Spread) -> Self {
+    pub(crate) const fn spread(mut self, spread: Spread) -> Self {
         self.spread = spread;
         self
     }
@@ -228,7 +233,7 @@ impl Command {
     }
 
     /// Makes the command a container.
-    pub const fn subcommands(mut self, rows: &'static [Command]) -> Self {
+    pub(crate) const fn subcommands(mut self, rows: &'static [Command]) -> Self {
         self.subcommands = rows;
         self
     }
@@ -272,7 +277,7 @@ impl Command {
 
     /// The databases that a request refers to, of `count` existing ones: for each, the position of the
     /// argument and the number. Empty if any of them does not exist, because the request then fails.
-    pub fn named_databases(&self, args: Args, count: usize) -> SmallVec<[(usize, usize); 4]> {
+    pub(crate) fn named_databases(&self, args: Args, count: usize) -> SmallVec<[(usize, usize); 4]> {
         let number = |at: usize| {
             let number = args.get(at).and_then(parse_i64).and_then(|number| usize::try_from(number).ok());
             number.filter(|number| *number < count).map(|number| (at, number))
@@ -291,7 +296,7 @@ impl Command {
     }
 
     /// Whether requests use keys of the selected database.
-    pub fn is_about_present_database(&self) -> bool {
+    pub(crate) fn is_about_present_database(&self) -> bool {
         let has_keys = || self.keys.iter().any(|spec| spec.usage != spec::NO_KEY);
         let reads_or_writes = self.flags.any(flag::READONLY | flag::WRITE);
         match self.databases {
@@ -303,7 +308,7 @@ impl Command {
 
     /// Whether the command accepts `count` arguments, including the name.
     #[inline]
-    pub fn takes(&self, count: usize) -> bool {
+    pub(crate) fn takes(&self, count: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= arity } else { count == arity }
     }
@@ -311,7 +316,7 @@ impl Command {
 
 /// The databases that requests of a command refer to by number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Databases {
+pub(crate) enum Databases {
     /// None; requests use at most the selected database.
     None,
     /// The databases with the numbers at these argument positions.
@@ -324,7 +329,7 @@ pub enum Databases {
 
 /// The arguments that name channels, to which a user may have no right.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Channels {
+pub(crate) enum Channels {
     /// None.
     None,
     /// The first.
@@ -337,7 +342,7 @@ pub enum Channels {
 
 /// How a request is executed if its data is on several nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spread {
+pub(crate) enum Spread {
     /// As a distributed transaction.
     Apart,
     /// Like `Apart`. In addition, if a single node runs the request, replicas receive all its changes or
@@ -359,7 +364,7 @@ pub enum Spread {
 
 /// How to combine the replies of several nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Merge {
+pub(crate) enum Merge {
     /// There is only one reply.
     Only,
     /// Adds up integers.
@@ -397,7 +402,7 @@ pub struct Flags(pub u32);
 
 impl Flags {
     /// The union of both sets.
-    pub const fn or(self, other: Flags) -> Flags {
+    pub(crate) const fn or(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
@@ -430,67 +435,67 @@ pub mod flag {
     /// Reads keys and never changes them.
     pub const READONLY: Flags = Flags(1 << 1);
     /// May increase memory use: rejected when the memory limit is reached.
-    pub const DENYOOM: Flags = Flags(1 << 2);
+    pub(crate) const DENYOOM: Flags = Flags(1 << 2);
     /// For administrators.
-    pub const ADMIN: Flags = Flags(1 << 3);
+    pub(crate) const ADMIN: Flags = Flags(1 << 3);
     /// About publish/subscribe.
-    pub const PUBSUB: Flags = Flags(1 << 4);
+    pub(crate) const PUBSUB: Flags = Flags(1 << 4);
     /// Not allowed in scripts.
     pub const NOSCRIPT: Flags = Flags(1 << 5);
     /// May block the client.
     pub const BLOCKING: Flags = Flags(1 << 6);
     /// Allowed while data is being loaded.
-    pub const LOADING: Flags = Flags(1 << 7);
+    pub(crate) const LOADING: Flags = Flags(1 << 7);
     /// Allowed on a node with outdated data.
-    pub const STALE: Flags = Flags(1 << 8);
+    pub(crate) const STALE: Flags = Flags(1 << 8);
     /// Not shown by MONITOR.
-    pub const SKIP_MONITOR: Flags = Flags(1 << 9);
+    pub(crate) const SKIP_MONITOR: Flags = Flags(1 << 9);
     /// Not recorded in the slow log.
-    pub const SKIP_SLOWLOG: Flags = Flags(1 << 10);
+    pub(crate) const SKIP_SLOWLOG: Flags = Flags(1 << 10);
     /// Takes constant or logarithmic time.
-    pub const FAST: Flags = Flags(1 << 11);
+    pub(crate) const FAST: Flags = Flags(1 << 11);
     /// Allowed before authentication.
-    pub const NO_AUTH: Flags = Flags(1 << 12);
+    pub(crate) const NO_AUTH: Flags = Flags(1 << 12);
     /// Not allowed inside MULTI.
     pub const NO_MULTI: Flags = Flags(1 << 13);
     /// The positions of its keys are not fixed.
-    pub const MOVABLE_KEYS: Flags = Flags(1 << 14);
+    pub(crate) const MOVABLE_KEYS: Flags = Flags(1 << 14);
     /// Allowed while a script exceeds its time limit.
-    pub const ALLOW_BUSY: Flags = Flags(1 << 15);
+    pub(crate) const ALLOW_BUSY: Flags = Flags(1 << 15);
     /// May publish or log data that other nodes must receive, although it changes no key.
-    pub const MAY_REPLICATE: Flags = Flags(1 << 16);
+    pub(crate) const MAY_REPLICATE: Flags = Flags(1 << 16);
     /// Not allowed while data is loaded in the background.
-    pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
+    pub(crate) const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     /// Allowed on a slot being imported, without ASKING.
-    pub const ASKING: Flags = Flags(1 << 18);
+    pub(crate) const ASKING: Flags = Flags(1 << 18);
     /// Keys are optional.
-    pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 19);
+    pub(crate) const NO_MANDATORY_KEYS: Flags = Flags(1 << 19);
     /// Belongs to a module in Redis. It follows from the group.
     pub(crate) const MODULE: Flags = Flags(1 << 20);
     /// Internal: concerns the bit of a string whose offset follows the key.
-    pub const ONE_BIT: Flags = Flags(1 << 22);
+    pub(crate) const ONE_BIT: Flags = Flags(1 << 22);
     /// Internal: once blocked on a key, answers with an error if the key goes or changes its type.
-    pub const NEEDS_KEY: Flags = Flags(1 << 23);
+    pub(crate) const NEEDS_KEY: Flags = Flags(1 << 23);
     /// Internal: works on the whole keyspace, one partition after another; EXEC enters all partitions for it.
-    pub const WHOLE: Flags = Flags(1 << 24);
+    pub(crate) const WHOLE: Flags = Flags(1 << 24);
     /// Internal, with WHOLE: enters all partitions at once even outside EXEC.
-    pub const ATOMIC: Flags = Flags(1 << 25);
+    pub(crate) const ATOMIC: Flags = Flags(1 << 25);
     /// Internal: replicas receive the result instead of the command, as they must if it is random.
-    pub const BY_RESULT: Flags = Flags(1 << 26);
+    pub(crate) const BY_RESULT: Flags = Flags(1 << 26);
     /// Internal: EXEC, which runs the queued commands.
-    pub const EXEC: Flags = Flags(1 << 27);
+    pub(crate) const EXEC: Flags = Flags(1 << 27);
     /// Internal: stores strings as they were sent.
-    pub const KEEPS_STRINGS: Flags = Flags(1 << 28);
+    pub(crate) const KEEPS_STRINGS: Flags = Flags(1 << 28);
     /// Internal: other clients take it as a sign that the commands before it are done.
-    pub const SIGNAL: Flags = Flags(1 << 29);
+    pub(crate) const SIGNAL: Flags = Flags(1 << 29);
     /// Internal: acts on a transaction that is being queued, instead of being queued in it.
-    pub const RUNS_IN_MULTI: Flags = Flags(1 << 30);
+    pub(crate) const RUNS_IN_MULTI: Flags = Flags(1 << 30);
     /// Internal: runs or changes scripts, for which it must take the script lock.
-    pub const SCRIPT: Flags = Flags(1 << 31);
+    pub(crate) const SCRIPT: Flags = Flags(1 << 31);
 }
 
 /// Combines several flags.
-pub const fn flags<const N: usize>(all: [Flags; N]) -> Flags {
+pub(crate) const fn flags<const N: usize>(all: [Flags; N]) -> Flags {
     let (mut sum, mut i) = (Flags(0), 0);
     while i < N {
         sum = sum.or(all[i]);
@@ -501,37 +506,37 @@ pub const fn flags<const N: usize>(all: [Flags; N]) -> Flags {
 
 /// A set of ACL categories.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub struct Categories(pub u32);
+pub(crate) struct Categories(pub u32);
 
 impl Categories {
     /// The union of both sets.
-    pub const fn or(self, other: Categories) -> Categories {
+    pub(crate) const fn or(self, other: Categories) -> Categories {
         Categories(self.0 | other.0)
     }
 
     /// Whether the set contains all of `other`.
-    pub const fn has(self, other: Categories) -> bool {
+    pub(crate) const fn has(self, other: Categories) -> bool {
         self.0 & other.0 == other.0
     }
 }
 
 /// ACL categories that do not follow from a command's group and flags.
-pub mod category {
+pub(crate) mod category {
     use super::Categories;
     /// Works on keys of any type.
-    pub const KEYSPACE: Categories = Categories(1);
+    pub(crate) const KEYSPACE: Categories = Categories(1);
     /// Can harm the server.
-    pub const DANGEROUS: Categories = Categories(1 << 1);
+    pub(crate) const DANGEROUS: Categories = Categories(1 << 1);
     /// About the connection.
-    pub const CONNECTION: Categories = Categories(1 << 2);
+    pub(crate) const CONNECTION: Categories = Categories(1 << 2);
     /// Works on sets, but belongs to another group.
-    pub const SET: Categories = Categories(1 << 3);
+    pub(crate) const SET: Categories = Categories(1 << 3);
     /// Works on sorted sets, but belongs to another group.
-    pub const SORTED_SET: Categories = Categories(1 << 4);
+    pub(crate) const SORTED_SET: Categories = Categories(1 << 4);
     /// Works on lists, but belongs to another group.
-    pub const LIST: Categories = Categories(1 << 5);
+    pub(crate) const LIST: Categories = Categories(1 << 5);
     /// For administrators, but harmless.
-    pub const ADMIN: Categories = Categories(1 << 6);
+    pub(crate) const ADMIN: Categories = Categories(1 << 6);
     /// Is fast. For the commands of modules, that does not follow from the flag.
     pub(crate) const FAST: Categories = Categories(1 << 7);
     /// Is slow, likewise.
@@ -567,7 +572,7 @@ pub enum Group {
 }
 
 /// Replies to HELP of a container with the `lines` on its subcommands, in the format of Redis.
-pub fn reply_help(out: &mut Output, container: &str, lines: &[&str]) {
+pub(crate) fn reply_help(out: &mut Output, container: &str, lines: &[&str]) {
     out.array(lines.len() + 3);
     out.simple(format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
     lines.iter().for_each(|line| out.simple(line));
@@ -577,7 +582,7 @@ pub fn reply_help(out: &mut Output, container: &str, lines: &[&str]) {
 
 impl Command {
     /// Whether the command belongs to the ACL category `name`.
-    pub fn is_in_category(&self, name: &str) -> bool {
+    pub(crate) fn is_in_category(&self, name: &str) -> bool {
         let flags = self.flags;
         let explicit = |category: Categories| self.categories.0 & category.0 != 0;
         // A container does nothing itself; the categories of its subcommands apply.
@@ -615,7 +620,7 @@ impl Command {
     }
 
     /// The flags, including those that follow from the group and the key specifications.
-    pub fn all_flags(&self) -> Flags {
+    pub(crate) fn all_flags(&self) -> Flags {
         let movable =
             |spec: &KeySpec| !matches!((spec.begin, spec.find), (Begin::Index(_), Find::Range { .. }));
         let flags = if self.group.module().is_some() { self.flags | flag::MODULE } else { self.flags };
@@ -624,7 +629,7 @@ impl Command {
 
     /// First key, last key (from the end if negative) and step, for clients that do not support key
     /// specifications; zeros if the keys are not such a range.
-    pub fn key_range(&self) -> (i64, i64, i64) {
+    pub(crate) fn key_range(&self) -> (i64, i64, i64) {
         let range = |spec: &KeySpec| match (spec.begin, spec.find) {
             (Begin::Index(first), Find::Range { last, step, .. }) => {
                 let last = i64::from(last);
@@ -660,7 +665,7 @@ impl Group {
     }
 
     /// The name of the group in COMMAND DOCS.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",
             Group::String => "string",

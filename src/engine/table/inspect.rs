@@ -216,7 +216,7 @@ impl Inspect {
 }
 
 /// Which nodes run a subcommand.
-pub enum Reach<'a> {
+pub(crate) enum Reach<'a> {
     /// The client's node.
     Node,
     /// The node that serves this key.

@@ -14,7 +14,7 @@ use shoal_protocol::resp::Args;
 use std::ops::RangeInclusive;
 
 /// The partitions a command needs.
-pub enum Needs {
+pub(crate) enum Needs {
     /// None.
     Nothing,
     /// The partitions of these keys, of which there is at least one.
@@ -25,7 +25,7 @@ pub enum Needs {
 
 impl Needs {
     /// The keys' partition, if they all share one.
-    pub fn only_partition(&self) -> Option<u8> {
+    pub(crate) fn only_partition(&self) -> Option<u8> {
         let Needs::Keys(routed) = self else { return None };
         let first = routed.first()?.partition;
         routed.iter().all(|key| key.partition == first).then_some(first)

@@ -25,7 +25,7 @@ pub(crate) fn resolve_for(state: &State, caller: &Caller, args: Args) -> Result<
 }
 
 /// The request with the command's original name; `None` if it already uses that.
-pub fn resolve(state: &State, args: Args) -> Result<Option<OwnedArgs>, CmdError> {
+pub(crate) fn resolve(state: &State, args: Args) -> Result<Option<OwnedArgs>, CmdError> {
     let Some(name) = args.get(0).filter(|_| has_any(state)) else { return Ok(None) };
     let renamed = state.renamed.read();
     let is = |other: &str| {

@@ -73,9 +73,9 @@ pub enum Usage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
     /// Where the search begins.
-    pub begin: Begin,
+    pub(crate) begin: Begin,
     /// How the keys are found.
-    pub find: Find,
+    pub(crate) find: Find,
     /// The access to the keys.
     pub usage: &'static [Usage],
 }
@@ -85,7 +85,7 @@ const fn at(begin: usize, last: i32, step: usize, usage: &'static [Usage]) -> Ke
 }
 
 /// The index of the only key of a command with these specifications, if it is fixed; otherwise 0.
-pub fn only_key(specs: &[KeySpec]) -> usize {
+pub(crate) fn only_key(specs: &[KeySpec]) -> usize {
     match specs {
         [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }] => *at,
         _ => 0,
@@ -119,95 +119,95 @@ const fn of_sort(begin: Begin, usage: &'static [Usage]) -> KeySpec {
 }
 
 /// One key, which the command reads.
-pub const READ: &[KeySpec] = &[at(1, 0, 1, &[RO, Access])];
+pub(crate) const READ: &[KeySpec] = &[at(1, 0, 1, &[RO, Access])];
 /// One key, of which the command reads only metadata.
-pub const READ_META: &[KeySpec] = &[at(1, 0, 1, &[RO])];
+pub(crate) const READ_META: &[KeySpec] = &[at(1, 0, 1, &[RO])];
 /// One key, which is overwritten.
-pub const OVERWRITE: &[KeySpec] = &[at(1, 0, 1, &[OW, Update])];
+pub(crate) const OVERWRITE: &[KeySpec] = &[at(1, 0, 1, &[OW, Update])];
 /// One key, which is changed.
-pub const UPDATE: &[KeySpec] = &[at(1, 0, 1, &[RW, Update])];
+pub(crate) const UPDATE: &[KeySpec] = &[at(1, 0, 1, &[RW, Update])];
 /// One key, which is read and changed.
-pub const ACCESS_UPDATE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Update])];
+pub(crate) const ACCESS_UPDATE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Update])];
 /// One key, from which elements are read and removed.
-pub const ACCESS_DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete])];
+pub(crate) const ACCESS_DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete])];
 /// One key, to which elements are added.
-pub const INSERT: &[KeySpec] = &[at(1, 0, 1, &[RW, Insert])];
+pub(crate) const INSERT: &[KeySpec] = &[at(1, 0, 1, &[RW, Insert])];
 /// One key, from which elements are removed.
-pub const DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Delete])];
+pub(crate) const DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Delete])];
 /// One key, which is changed and from which elements are removed.
-pub const UPDATE_DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Update, Delete])];
+pub(crate) const UPDATE_DELETE: &[KeySpec] = &[at(1, 0, 1, &[RW, Update, Delete])];
 /// The key of DELEX, which is compared before with some options.
-pub const DELEX: &[KeySpec] = &[at(1, 0, 1, &[RW, Delete, VariableFlags])];
+pub(crate) const DELEX: &[KeySpec] = &[at(1, 0, 1, &[RW, Delete, VariableFlags])];
 /// All arguments are keys that are read.
-pub const READ_ALL: &[KeySpec] = &[at(1, -1, 1, &[RO, Access])];
+pub(crate) const READ_ALL: &[KeySpec] = &[at(1, -1, 1, &[RO, Access])];
 /// All arguments are keys of which only metadata is read.
-pub const READ_META_ALL: &[KeySpec] = &[at(1, -1, 1, &[RO])];
+pub(crate) const READ_META_ALL: &[KeySpec] = &[at(1, -1, 1, &[RO])];
 /// One key, which is removed.
-pub const REMOVE: &[KeySpec] = &[at(1, 0, 1, &[RM, Delete])];
+pub(crate) const REMOVE: &[KeySpec] = &[at(1, 0, 1, &[RM, Delete])];
 /// All arguments are keys that are removed.
-pub const DELETE_ALL: &[KeySpec] = &[at(1, -1, 1, &[RM, Delete])];
+pub(crate) const DELETE_ALL: &[KeySpec] = &[at(1, -1, 1, &[RM, Delete])];
 /// Alternating keys and values.
-pub const OVERWRITE_PAIRS: &[KeySpec] = &[at(1, -1, 2, &[OW, Update])];
+pub(crate) const OVERWRITE_PAIRS: &[KeySpec] = &[at(1, -1, 2, &[OW, Update])];
 /// The key of SET, which is read only with some options.
-pub const SET: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Update, VariableFlags])];
+pub(crate) const SET: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Update, VariableFlags])];
 /// One key, which is written if it does not exist.
-pub const OVERWRITE_IF_ABSENT: &[KeySpec] = &[at(1, 0, 1, &[OW, Insert])];
+pub(crate) const OVERWRITE_IF_ABSENT: &[KeySpec] = &[at(1, 0, 1, &[OW, Insert])];
 /// Alternating keys and values, written if none of the keys exists.
-pub const INSERT_PAIRS: &[KeySpec] = &[at(1, -1, 2, &[OW, Insert])];
+pub(crate) const INSERT_PAIRS: &[KeySpec] = &[at(1, -1, 2, &[OW, Insert])];
 /// A count, then that many alternating keys and values.
-pub const OVERWRITE_COUNTED_PAIRS: &[KeySpec] = &[KeySpec {
+pub(crate) const OVERWRITE_COUNTED_PAIRS: &[KeySpec] = &[KeySpec {
     begin: Begin::Index(1),
     find: Find::Count { count: 0, first: 1, step: 2 },
     usage: &[OW, Update],
 }];
 /// A key from which an element is removed and one to which it is added.
-pub const MOVE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[RW, Insert])];
+pub(crate) const MOVE: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[RW, Insert])];
 /// Keys from which elements are read and removed, then one other argument.
-pub const ACCESS_DELETE_BUT_LAST: &[KeySpec] = &[at(1, -2, 1, &[RW, Access, Delete])];
+pub(crate) const ACCESS_DELETE_BUT_LAST: &[KeySpec] = &[at(1, -2, 1, &[RW, Access, Delete])];
 /// A count, then that many keys from which elements are read and removed.
-pub const ACCESS_DELETE_COUNTED: &[KeySpec] = &[counted(1, &[RW, Access, Delete])];
+pub(crate) const ACCESS_DELETE_COUNTED: &[KeySpec] = &[counted(1, &[RW, Access, Delete])];
 /// Another argument, a count, then that many keys from which elements are read and removed.
-pub const ACCESS_DELETE_COUNTED_SECOND: &[KeySpec] = &[counted(2, &[RW, Access, Delete])];
+pub(crate) const ACCESS_DELETE_COUNTED_SECOND: &[KeySpec] = &[counted(2, &[RW, Access, Delete])];
 /// A destination, then sources up to the end.
-pub const STORE_ALL: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), at(2, -1, 1, &[RO, Access])];
+pub(crate) const STORE_ALL: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), at(2, -1, 1, &[RO, Access])];
 /// A destination, then one source.
-pub const STORE_ONE: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), at(2, 0, 1, &[RO, Access])];
+pub(crate) const STORE_ONE: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), at(2, 0, 1, &[RO, Access])];
 /// Another argument, a destination, then sources up to the end.
-pub const STORE_ALL_SECOND: &[KeySpec] = &[at(2, 0, 1, &[OW, Update]), at(3, -1, 1, &[RO, Access])];
+pub(crate) const STORE_ALL_SECOND: &[KeySpec] = &[at(2, 0, 1, &[OW, Update]), at(3, -1, 1, &[RO, Access])];
 /// A destination that is read and extended, then sources up to the end.
-pub const MERGE_ALL: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Insert]), at(2, -1, 1, &[RO, Access])];
+pub(crate) const MERGE_ALL: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Insert]), at(2, -1, 1, &[RO, Access])];
 /// All arguments are keys that are read; the command may cache data in them.
-pub const ACCESS_ALL: &[KeySpec] = &[at(1, -1, 1, &[RW, Access])];
+pub(crate) const ACCESS_ALL: &[KeySpec] = &[at(1, -1, 1, &[RW, Access])];
 /// The key of a subcommand, which is read and may be changed.
-pub const SUB_ACCESS: &[KeySpec] = &[at(2, 0, 1, &[RW, Access])];
+pub(crate) const SUB_ACCESS: &[KeySpec] = &[at(2, 0, 1, &[RW, Access])];
 /// Two keys that are read.
-pub const READ_TWO: &[KeySpec] = &[at(1, 1, 1, &[RO, Access])];
+pub(crate) const READ_TWO: &[KeySpec] = &[at(1, 1, 1, &[RO, Access])];
 /// The keys of GEORADIUS: a source, and a destination after either of two words.
-pub const GEO_STORE_BY_POINT: &[KeySpec] =
+pub(crate) const GEO_STORE_BY_POINT: &[KeySpec] =
     &[at(1, 0, 1, &[RO, Access]), behind("STORE", 6), behind("STOREDIST", 6)];
 /// The keys of GEORADIUSBYMEMBER: as for GEORADIUS, with one argument less before the words.
-pub const GEO_STORE_BY_MEMBER: &[KeySpec] =
+pub(crate) const GEO_STORE_BY_MEMBER: &[KeySpec] =
     &[at(1, 0, 1, &[RO, Access]), behind("STORE", 5), behind("STOREDIST", 5)];
 /// A destination, then sources up to the end, as Redis 7 declares them for SINTERSTORE.
-pub const UPDATE_STORE_ALL: &[KeySpec] = &[at(1, 0, 1, &[RW, Update]), at(2, -1, 1, &[RO, Access])];
+pub(crate) const UPDATE_STORE_ALL: &[KeySpec] = &[at(1, 0, 1, &[RW, Update]), at(2, -1, 1, &[RO, Access])];
 /// A count, then that many sources.
-pub const READ_COUNTED: &[KeySpec] = &[counted(1, &[RO, Access])];
+pub(crate) const READ_COUNTED: &[KeySpec] = &[counted(1, &[RO, Access])];
 /// A script, a count, then that many keys with unrestricted access.
-pub const SCRIPT: &[KeySpec] = &[counted(2, &[RW, Access, Update])];
+pub(crate) const SCRIPT: &[KeySpec] = &[counted(2, &[RW, Access, Update])];
 /// A script, a count, then that many keys that are read.
-pub const SCRIPT_READ: &[KeySpec] = &[counted(2, &[RO, Access])];
+pub(crate) const SCRIPT_READ: &[KeySpec] = &[counted(2, &[RO, Access])];
 /// A destination, a count, then that many sources.
-pub const STORE_COUNTED: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), counted(2, &[RO, Access])];
+pub(crate) const STORE_COUNTED: &[KeySpec] = &[at(1, 0, 1, &[OW, Update]), counted(2, &[RO, Access])];
 /// The key of a subcommand, which is read.
-pub const SUB_READ: &[KeySpec] = &[at(2, 0, 1, &[RO, Access])];
+pub(crate) const SUB_READ: &[KeySpec] = &[at(2, 0, 1, &[RO, Access])];
 /// The key of a subcommand, of which only metadata is read.
-pub const SUB_READ_META: &[KeySpec] = &[at(2, 0, 1, &[RO])];
+pub(crate) const SUB_READ_META: &[KeySpec] = &[at(2, 0, 1, &[RO])];
 /// The key of a subcommand, to which elements are added.
-pub const SUB_INSERT: &[KeySpec] = &[at(2, 0, 1, &[RW, Insert])];
+pub(crate) const SUB_INSERT: &[KeySpec] = &[at(2, 0, 1, &[RW, Insert])];
 /// The key of a subcommand, from which elements are removed.
-pub const SUB_DELETE: &[KeySpec] = &[at(2, 0, 1, &[RW, Delete])];
+pub(crate) const SUB_DELETE: &[KeySpec] = &[at(2, 0, 1, &[RW, Delete])];
 /// The key of a subcommand, which is changed.
-pub const SUB_UPDATE: &[KeySpec] = &[at(2, 0, 1, &[RW, Update])];
+pub(crate) const SUB_UPDATE: &[KeySpec] = &[at(2, 0, 1, &[RW, Update])];
 /// A subcommand's key, which is overwritten.
 pub(crate) const SUB_OVERWRITE: &[KeySpec] = &[at(2, 0, 1, &[OW, Update])];
 
@@ -219,22 +219,24 @@ pub(crate) const CHANGE_TRIPLES: &[KeySpec] = &[at(1, -1, 3, &[RW])];
 pub(crate) const READ_BUT_LAST: &[KeySpec] = &[at(1, -2, 1, &[RO, Access])];
 
 /// A key that is removed and one that replaces it.
-pub const RENAME: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[OW, Update])];
+pub(crate) const RENAME: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[OW, Update])];
 /// A key that is removed and one that replaces it if it does not exist.
-pub const RENAME_IF_ABSENT: &[KeySpec] = &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[OW, Insert])];
+pub(crate) const RENAME_IF_ABSENT: &[KeySpec] =
+    &[at(1, 0, 1, &[RW, Access, Delete]), at(2, 0, 1, &[OW, Insert])];
 /// A key that is read and one that is overwritten.
-pub const COPY: &[KeySpec] = &[at(1, 0, 1, &[RO, Access]), at(2, 0, 1, &[OW, Update])];
+pub(crate) const COPY: &[KeySpec] = &[at(1, 0, 1, &[RO, Access]), at(2, 0, 1, &[OW, Update])];
 /// The keys of SORT: sorted, read through patterns, and the destination.
-pub const SORT: &[KeySpec] = &[
+pub(crate) const SORT: &[KeySpec] = &[
     at(1, 0, 1, &[RO, Access]),
     of_sort(Begin::SortPatterns, &[RO, Access]),
     of_sort(Begin::SortStore, &[OW, Update]),
 ];
 /// The keys of SORT_RO: sorted, and read through patterns.
-pub const SORT_RO: &[KeySpec] = &[at(1, 0, 1, &[RO, Access]), of_sort(Begin::SortPatterns, &[RO, Access])];
+pub(crate) const SORT_RO: &[KeySpec] =
+    &[at(1, 0, 1, &[RO, Access]), of_sort(Begin::SortPatterns, &[RO, Access])];
 
 /// The keys of MIGRATE: one among its other arguments, or several after the word KEYS.
-pub const MIGRATE: &[KeySpec] = &[
+pub(crate) const MIGRATE: &[KeySpec] = &[
     at(3, 0, 1, &[RW, Access, Delete]),
     KeySpec {
         begin: Begin::Keyword("KEYS", -2),
@@ -244,16 +246,16 @@ pub const MIGRATE: &[KeySpec] = &[
 ];
 
 /// A name that belongs to a slot but is not a key.
-pub const NOT_KEYS: &[KeySpec] = &[at(1, 0, 1, NO_KEY)];
+pub(crate) const NOT_KEYS: &[KeySpec] = &[at(1, 0, 1, NO_KEY)];
 /// Names that belong to slots but are not keys.
-pub const NOT_KEYS_ALL: &[KeySpec] = &[at(1, -1, 1, NO_KEY)];
+pub(crate) const NOT_KEYS_ALL: &[KeySpec] = &[at(1, -1, 1, NO_KEY)];
 
 /// The usage of names that belong to a slot but are not keys.
-pub const NO_KEY: &[Usage] = &[NotKey];
+pub(crate) const NO_KEY: &[Usage] = &[NotKey];
 
 /// Visits the keys of a request and the access to each; returns false if the arguments do not match the
 /// command's specifications.
-pub fn visit(
+pub(crate) fn visit(
     command: &super::command::Command,
     args: Args,
     visit: &mut impl FnMut(usize, &'static [Usage]),
@@ -272,7 +274,7 @@ pub fn visit(
 
 impl KeySpec {
     /// Visits the index of each key in `args`; returns false if the arguments do not match the specification.
-    pub fn visit(&self, args: Args<'_>, visit: &mut impl FnMut(usize)) -> bool {
+    pub(crate) fn visit(&self, args: Args<'_>, visit: &mut impl FnMut(usize)) -> bool {
         if let (Begin::Keyword(word, from @ 1..), Find::Range { last: 0, .. }) = (self.begin, self.find) {
             if let Some(at) = geo_store(args, from as usize).filter(|at| is(args, *at, word)) {
                 visit(at + 1);
@@ -307,7 +309,7 @@ impl KeySpec {
     }
 
     /// Whether the keys may be arbitrary, so that visiting does not find all of them.
-    pub fn is_open(&self, args: Args<'_>) -> bool {
+    pub(crate) fn is_open(&self, args: Args<'_>) -> bool {
         self.begin == Begin::SortPatterns && {
             let mut open = false;
             sort_options(args, |word, operand| {

@@ -42,11 +42,11 @@ pub(super) fn is_of_upstream(item: &Item) -> bool {
 }
 
 pub(super) struct Applier<'a> {
-    pub worker: &'a Rc<Worker>,
-    pub host: &'a Host,
-    pub wanted: &'a Declaration,
+    pub(crate) worker: &'a Rc<Worker>,
+    pub(crate) host: &'a Host,
+    pub(crate) wanted: &'a Declaration,
     /// The values before the first edit.
-    pub present: &'a Values,
+    pub(crate) present: &'a Values,
 }
 
 impl Applier<'_> {

@@ -136,7 +136,7 @@ impl Pace {
     }
 
     /// The approximate number of bytes of a partition to send in one record.
-    pub fn part(&self) -> usize {
+    pub(crate) fn part(&self) -> usize {
         self.part
     }
 
@@ -147,7 +147,7 @@ impl Pace {
     }
 
     /// Whether another part may be sent.
-    pub fn has_room(&self, now_ns: u64) -> bool {
+    pub(crate) fn has_room(&self, now_ns: u64) -> bool {
         now_ns >= self.next_send_ns
             && match self.phase {
                 Phase::Draining => self.parts_in_flight.is_empty(),
@@ -159,7 +159,7 @@ impl Pace {
     }
 
     /// Records that a part was sent that ends at position `end` of the stream.
-    pub fn sent(&mut self, end: u64, bytes: usize, now_ns: u64) {
+    pub(crate) fn sent(&mut self, end: u64, bytes: usize, now_ns: u64) {
         if matches!(self.phase, Phase::Draining) {
             self.phase = Phase::Probing;
         }
@@ -177,13 +177,13 @@ impl Pace {
 
     /// The position in the stream at which the first part in flight ends. [`Pace::arrived`] should be called as soon as
     /// that is acknowledged.
-    pub fn awaited(&self) -> Option<u64> {
+    pub(crate) fn awaited(&self) -> Option<u64> {
         self.parts_in_flight.front().map(|part| part.end)
     }
 
     /// Records that everything up to position `acked` has been acknowledged. `serves_clients` says whether this node
     /// is serving clients.
-    pub fn arrived(&mut self, acked: u64, now_ns: u64, serves_clients: bool) {
+    pub(crate) fn arrived(&mut self, acked: u64, now_ns: u64, serves_clients: bool) {
         self.serves_clients = serves_clients;
         self.burst_ns = now_ns.saturating_sub(self.polled_ns).max(MIN_BURST_NS);
         self.polled_ns = now_ns;

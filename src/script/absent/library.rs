@@ -28,7 +28,7 @@ pub(crate) struct Library {
 
 /// All libraries.
 #[derive(Default)]
-pub struct Libraries {
+pub(crate) struct Libraries {
     vm: Vm,
     all: BTreeMap<String, Library>,
 }

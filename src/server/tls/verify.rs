@@ -13,23 +13,23 @@ use std::sync::Arc;
 /// The trusted authorities.
 #[derive(Debug)]
 pub(super) struct Authorities {
-    pub roots: RootCertStore,
-    pub certificates: Vec<CertificateDer<'static>>,
+    pub(crate) roots: RootCertStore,
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Authorities {
-    pub fn none() -> Authorities {
+    pub(crate) fn none() -> Authorities {
         Authorities { roots: RootCertStore::empty(), certificates: Vec::new() }
     }
 
-    pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), rustls::Error> {
+    pub(crate) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), rustls::Error> {
         self.roots.add(certificate.clone())?;
         self.certificates.push(certificate);
         Ok(())
     }
 
     /// Checks the `certificate` of a server, whatever its name.
-    pub fn check_server(
+    pub(crate) fn check_server(
         &self,
         certificate: &CertificateDer<'_>,
         between: &[CertificateDer<'_>],
@@ -64,9 +64,9 @@ impl Authorities {
 /// Checks the certificates of clients, and of nodes that open a link.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    pub authorities: Arc<Authorities>,
+    pub(crate) authorities: Arc<Authorities>,
     /// The library's verifier for these authorities.
-    pub signed: Arc<dyn ClientCertVerifier>,
+    pub(crate) signed: Arc<dyn ClientCertVerifier>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -117,8 +117,8 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     /// Without any, every certificate is accepted. That protects against those who only listen.
-    pub authorities: Option<Arc<Authorities>>,
-    pub algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) authorities: Option<Arc<Authorities>>,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for NodeVerifier {

@@ -9,13 +9,13 @@ use hashbrown::HashMap;
 #[derive(Clone, Debug)]
 pub struct Named {
     /// The name in lower case; that of a subcommand is `container|name`.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The categories it belongs to: one bit each, by position in [`Catalogue::categories`].
-    pub categories: u64,
+    pub(crate) categories: u64,
     /// Whether every user may run it, like AUTH.
-    pub for_all: bool,
+    pub(crate) for_all: bool,
     /// The number of its subcommands, which follow it.
-    pub subcommands: usize,
+    pub(crate) subcommands: usize,
 }
 
 /// All commands and categories.
@@ -28,7 +28,7 @@ pub struct Catalogue {
 
 impl Catalogue {
     /// A catalogue of `commands`, in the order of their numbers, and of at most 64 `categories`.
-    pub fn new(commands: Vec<Named>, categories: &'static [&'static str]) -> Catalogue {
+    pub(crate) fn new(commands: Vec<Named>, categories: &'static [&'static str]) -> Catalogue {
         assert!(categories.len() <= 64, "categories are bits of a number");
         debug_assert!(
             commands.iter().enumerate().all(|(number, named)| {
@@ -41,44 +41,39 @@ impl Catalogue {
     }
 
     /// The number of commands.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether there are no commands.
-    pub fn is_empty(&self) -> bool {
-        self.commands.is_empty()
-    }
-
     /// The command with this number.
-    pub fn command(&self, number: usize) -> &Named {
+    pub(crate) fn command(&self, number: usize) -> &Named {
         &self.commands[number]
     }
 
     /// The number of the command called `name`, in any case.
-    pub fn find(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.by_name.get(&*name.to_ascii_lowercase()).copied()
     }
 
     /// The bit of the category called `name`, in any case.
-    pub fn category(&self, name: &str) -> Option<u64> {
+    pub(crate) fn category(&self, name: &str) -> Option<u64> {
         let place = self.categories.iter().position(|category| category.eq_ignore_ascii_case(name))?;
         Some(1 << place)
     }
 
     /// The names of all categories.
-    pub fn categories(&self) -> &'static [&'static str] {
+    pub(crate) fn categories(&self) -> &'static [&'static str] {
         self.categories
     }
 
     /// The numbers of the commands in a category.
-    pub fn members(&self, category: u64) -> impl Iterator<Item = usize> {
+    pub(crate) fn members(&self, category: u64) -> impl Iterator<Item = usize> {
         let member = move |number: &usize| self.commands[*number].categories & category != 0;
         (0..self.commands.len()).filter(member)
     }
 
     /// The numbers of a command and its subcommands.
-    pub fn family(&self, number: usize) -> std::ops::RangeInclusive<usize> {
+    pub(crate) fn family(&self, number: usize) -> std::ops::RangeInclusive<usize> {
         number..=number + self.commands[number].subcommands
     }
 }

@@ -29,7 +29,7 @@ pub enum Reason {
 
 impl Reason {
     /// Its name in the log.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Reason::Command => "command",
             Reason::Key => "key",
@@ -45,30 +45,30 @@ impl Reason {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     /// The permission that was missing.
-    pub reason: Reason,
+    pub(crate) reason: Reason,
     /// Where it happened: `toplevel`, `multi` or `lua`.
-    pub context: &'static str,
+    pub(crate) context: &'static str,
     /// The command, key, channel or database that was denied.
-    pub object: Vec<u8>,
+    pub(crate) object: Vec<u8>,
     /// The user, or the name given at login.
-    pub user: Vec<u8>,
+    pub(crate) user: Vec<u8>,
 }
 
 /// A group of equal denials.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The denial.
-    pub refusal: Refusal,
+    pub(crate) refusal: Refusal,
     /// How often it happened.
-    pub count: u64,
+    pub(crate) count: u64,
     /// The entry's number, which increases.
-    pub id: u64,
+    pub(crate) id: u64,
     /// When it first happened, as Unix time in ms.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// When it last happened, as Unix time in ms.
-    pub updated_ms: i64,
+    pub(crate) updated_ms: i64,
     /// The last connection it happened to, in the format of CLIENT LIST.
-    pub client: String,
+    pub(crate) client: String,
 }
 
 impl Entry {
@@ -87,7 +87,7 @@ pub struct Log {
 
 impl Log {
     /// Records a denial; at most `most` entries are kept.
-    pub fn add(&self, mut refusal: Refusal, mut client: String, now_ms: i64, most: usize) {
+    pub(crate) fn add(&self, mut refusal: Refusal, mut client: String, now_ms: i64, most: usize) {
         for name in [&mut refusal.object, &mut refusal.user] {
             name.truncate(MAX_TEXT_BYTES);
             name.shrink_to_fit();
@@ -129,28 +129,28 @@ impl Log {
         }
     }
 
-    /// At most `most` entries, latest first.
-    pub fn latest(&self, most: usize) -> Vec<Entry> {
+    #[cfg(test)]
+    pub(crate) fn latest(&self, most: usize) -> Vec<Entry> {
         self.latest_shared(most).into_iter().map(Arc::unwrap_or_clone).collect()
     }
 
-    /// [`Log::latest`] without a copy of each entry.
+    /// At most `most` entries, latest first.
     pub(crate) fn latest_shared(&self, most: usize) -> Vec<Arc<Entry>> {
         self.entries.lock().1.iter().take(most).cloned().collect()
     }
 
     /// Removes all entries.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.entries.lock().1.clear();
     }
 
     /// The number of denials for `reason`.
-    pub fn count(&self, reason: Reason) -> u64 {
+    pub(crate) fn count(&self, reason: Reason) -> u64 {
         self.counts[reason as usize].load(Ordering::Relaxed)
     }
 
     /// Resets the counts to 0.
-    pub fn reset_counts(&self) {
+    pub(crate) fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
     }
 }

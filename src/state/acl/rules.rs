@@ -14,18 +14,18 @@ use subtle::ConstantTimeEq;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rules {
     /// Whether the user can log in.
-    pub enabled: bool,
+    pub(crate) enabled: bool,
     /// Whether any password is accepted.
-    pub no_password: bool,
+    pub(crate) no_password: bool,
     /// `sanitize-payload` or `skip-sanitize-payload`. This has no effect: every dump is fully checked when it
     /// is restored.
     sanitizing: &'static str,
     /// SHA-256 digests of its passwords, in hexadecimal.
-    pub passwords: Vec<Box<str>>,
+    pub(crate) passwords: Vec<Box<str>>,
     /// The same digests, to look them up.
     known_passwords: BTreeSet<Box<str>>,
     /// The rules outside parentheses, followed by the selectors.
-    pub selectors: Vec<Selector>,
+    pub(crate) selectors: Vec<Selector>,
 }
 
 /// Why a rule could not be applied.
@@ -51,7 +51,7 @@ pub enum RuleError {
 
 impl RuleError {
     /// The error message.
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             RuleError::Unknown => "Unknown command or category name in ACL",
             RuleError::Syntax => "Syntax error",
@@ -76,7 +76,7 @@ impl RuleError {
 impl Rules {
     /// The rules of a new user: it cannot log in and may do nothing, except use all channels if that is the
     /// default.
-    pub fn new(terms: Terms) -> Rules {
+    pub(crate) fn new(terms: Terms) -> Rules {
         Rules {
             enabled: false,
             no_password: false,
@@ -88,7 +88,7 @@ impl Rules {
     }
 
     /// The initial rules of the default user: no password, and all permissions.
-    pub fn of_default(terms: Terms) -> Rules {
+    pub(crate) fn of_default(terms: Terms) -> Rules {
         let mut rules = Rules::new(terms);
         for rule in ["+@all", "~*", "&*", "on", "nopass"] {
             rules.apply(terms, rule.as_bytes()).expect("these are rules");
@@ -97,7 +97,7 @@ impl Rules {
     }
 
     /// Applies one rule; on an error, nothing changes.
-    pub fn apply(&mut self, terms: Terms, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn apply(&mut self, terms: Terms, rule: &[u8]) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
             b"skip-sanitize-payload" => self.sanitizing = "skip-sanitize-payload",
@@ -146,7 +146,7 @@ impl Rules {
 
     /// Whether `password` allows logging in. The time this takes does not reveal where a wrong password
     /// differs.
-    pub fn admits(&self, password: &[u8]) -> bool {
+    pub(crate) fn admits(&self, password: &[u8]) -> bool {
         if !self.enabled || self.no_password {
             return self.enabled;
         }
@@ -156,12 +156,12 @@ impl Rules {
     }
 
     /// Whether connections that have not logged in can be this user, if it is the default user.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.enabled && self.no_password
     }
 
     /// Whether the user may do everything, so that nothing needs to be checked.
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.selectors.iter().any(Selector::is_free)
     }
 
@@ -174,7 +174,7 @@ impl Rules {
     }
 
     /// Whether a request is allowed; if not, the error says what is missing.
-    pub fn check(&self, terms: Terms, request: &Request) -> Result<(), Denied> {
+    pub(crate) fn check(&self, terms: Terms, request: &Request) -> Result<(), Denied> {
         let mut lacks = Denied::Database(0);
         for selector in &self.selectors {
             match selector.check(terms.catalogue, request) {
@@ -199,7 +199,7 @@ impl Rules {
     }
 
     /// Whether the user may subscribe to a channel, or to a pattern of channels.
-    pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.may_use_channel(channel, is_pattern))
     }
 
@@ -210,7 +210,7 @@ impl Rules {
     }
 
     /// The names of its flags.
-    pub fn flags(&self) -> Vec<&'static str> {
+    pub(crate) fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
         if self.no_password {
             flags.push("nopass");
@@ -220,7 +220,7 @@ impl Rules {
     }
 
     /// Words, separated by spaces, that recreate these rules.
-    pub fn describe(&self) -> Vec<u8> {
+    pub(crate) fn describe(&self) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec()).collect();
         parts.extend(self.passwords.iter().map(|digest| format!("#{digest}").into_bytes()));
         let mut selectors = self.selectors.iter().map(Selector::describe);
@@ -232,7 +232,9 @@ impl Rules {
 
 /// Joins the words of selectors that were given as several; the error is the first word of a selector that is
 /// not closed.
-pub fn merge_selectors<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
+pub(crate) fn merge_selectors<'a>(
+    words: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let mut merged: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<(&[u8], Vec<u8>)> = None;
     for word in words {

@@ -18,14 +18,14 @@ pub(super) const RULE_BYTES: usize = 88;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Access {
     /// The key's value is read.
-    pub read: bool,
+    pub(crate) read: bool,
     /// The key is changed.
-    pub write: bool,
+    pub(crate) write: bool,
 }
 
 impl Access {
     /// Both reading and writing.
-    pub const ALL: Access = Access { read: true, write: true };
+    pub(crate) const ALL: Access = Access { read: true, write: true };
     pub(crate) const READ: Access = Access { read: true, write: false };
     pub(crate) const WRITE: Access = Access { read: false, write: true };
 
@@ -38,15 +38,15 @@ impl Access {
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     /// The command's number.
-    pub command: usize,
+    pub(crate) command: usize,
     /// The first argument after the command's name.
-    pub first_arg: Option<&'a [u8]>,
+    pub(crate) first_arg: Option<&'a [u8]>,
     /// The keys: each one's position among the arguments, the key itself, and how it is used.
-    pub keys: &'a [(usize, &'a [u8], Access)],
+    pub(crate) keys: &'a [(usize, &'a [u8], Access)],
     /// The channels: each one's position among the arguments, its name, and whether it is a pattern.
-    pub channels: &'a [(usize, &'a [u8], bool)],
+    pub(crate) channels: &'a [(usize, &'a [u8], bool)],
     /// The databases: each one's position among the arguments, or 0 if it is not an argument, and its number.
-    pub databases: &'a [(usize, usize)],
+    pub(crate) databases: &'a [(usize, usize)],
 }
 
 /// The permission that a request lacks. Later variants take precedence, since the check got further.
@@ -70,7 +70,7 @@ struct KeyPattern {
 
 /// A set of commands, keys and channels.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Selector {
+pub(crate) struct Selector {
     /// Whether the command rules start from all commands or from none.
     from_all: bool,
     /// Whether all commands are allowed, so that none needs a check.
@@ -96,7 +96,7 @@ pub struct Selector {
 
 impl Selector {
     /// A selector that allows nothing, except all databases, and all channels if that is the default.
-    pub fn new(terms: Terms) -> Selector {
+    pub(crate) fn new(terms: Terms) -> Selector {
         Selector {
             from_all: false,
             all_commands: false,
@@ -125,7 +125,7 @@ impl Selector {
     }
 
     /// Whether the selector allows everything.
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels && self.all_databases
     }
 
@@ -351,7 +351,7 @@ impl Selector {
 
     /// Whether the selector allows a channel. A pattern of channels must be literally one of the selector's
     /// own patterns.
-    pub fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn may_use_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let allows = |known: &Glob<Arc<[u8]>>| {
             if is_pattern { **known.pattern() == *channel } else { known.matches(channel) }
         };
@@ -365,7 +365,7 @@ impl Selector {
     }
 
     /// The rules for keys, separated by spaces.
-    pub fn describe_keys(&self) -> Vec<u8> {
+    pub(crate) fn describe_keys(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
         }
@@ -381,7 +381,7 @@ impl Selector {
     }
 
     /// The rules for channels, separated by spaces.
-    pub fn describe_channels(&self) -> Vec<u8> {
+    pub(crate) fn describe_channels(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
         }
@@ -389,7 +389,7 @@ impl Selector {
     }
 
     /// The rule for databases; `None` if all are allowed, empty if none are.
-    pub fn describe_databases(&self) -> Option<String> {
+    pub(crate) fn describe_databases(&self) -> Option<String> {
         if self.all_databases {
             return None;
         }
@@ -398,7 +398,7 @@ impl Selector {
     }
 
     /// The rules for commands, separated by spaces.
-    pub fn describe_commands(&self) -> Vec<u8> {
+    pub(crate) fn describe_commands(&self) -> Vec<u8> {
         let mut text = String::from(if self.from_all { "+@all" } else { "-@all" });
         for (allow, about) in &self.command_rules {
             text.push_str(if *allow { " +" } else { " -" });

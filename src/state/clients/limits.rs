@@ -36,14 +36,14 @@ fn class_of(client: &ClientShared) -> ClientClass {
 }
 
 /// The size of unsent replies at which a connection is closed at once, in bytes, if there is such a limit.
-pub fn hard_limit(state: &State, client: &ClientShared) -> Option<usize> {
+pub(crate) fn hard_limit(state: &State, client: &ClientShared) -> Option<usize> {
     let limit = state.config.output_limit(class_of(client)).hard_bytes;
     usize::try_from(limit).ok().filter(|limit| *limit > 0).map(|limit| limit.max(FREE_BYTES + 1))
 }
 
 /// Whether a connection must be closed because it has `pending` bytes of unsent replies.
 #[inline]
-pub fn overflows(state: &State, client: &ClientShared, pending: usize, now_ms: i64) -> bool {
+pub(crate) fn overflows(state: &State, client: &ClientShared, pending: usize, now_ms: i64) -> bool {
     let limit = state.config.output_limit(class_of(client));
     let pending = if pending > FREE_BYTES { pending as u64 } else { 0 };
     if limit.hard_bytes > 0 && pending >= limit.hard_bytes {
@@ -64,7 +64,7 @@ pub fn overflows(state: &State, client: &ClientShared, pending: usize, now_ms: i
 
 /// Records that a connection uses `bytes` of memory, and closes connections if all together use too much.
 #[inline]
-pub fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes: usize) {
+pub(crate) fn account(state: &State, stats: &WorkerStats, client: &ClientShared, bytes: usize) {
     // Mostly nothing has changed. Checking first avoids the exchange, which alone costs as much as everything
     // else here.
     if client.figures.memory.load(Relaxed) == bytes {
@@ -166,7 +166,7 @@ fn client_limit(state: &State) -> Option<usize> {
 /// Closes connections, starting with those that use the most memory, until all together use at most
 /// `maxmemory-clients`.
 #[cold]
-pub fn evict_clients(state: &State, stats: &WorkerStats) {
+pub(crate) fn evict_clients(state: &State, stats: &WorkerStats) {
     let Some(limit) = client_limit(state) else { return };
     let mut clients = state.clients.all();
     clients.retain(|client| !client.has_flag(client_flag::NO_EVICT));
@@ -184,7 +184,7 @@ pub fn evict_clients(state: &State, stats: &WorkerStats) {
 
 /// Closes connections that have been idle for too long, or have exceeded their soft limit of unread replies
 /// for too long.
-pub fn sweep(state: &State, stats: &WorkerStats, now_ms: i64) {
+pub(crate) fn sweep(state: &State, stats: &WorkerStats, now_ms: i64) {
     let timeout_ms = state.config.int(id::TIMEOUT) * 1000;
     for client in state.clients.all() {
         let idle_ms = now_ms - client.active_ms.load(Relaxed);
@@ -206,7 +206,7 @@ pub fn sweep(state: &State, stats: &WorkerStats, now_ms: i64) {
 }
 
 /// Counts and logs a connection that is closed because of its unread replies.
-pub fn note_overflow(stats: &WorkerStats, client: &ClientShared, pending: usize) {
+pub(crate) fn note_overflow(stats: &WorkerStats, client: &ClientShared, pending: usize) {
     stats.output_limit_disconnections.add(1);
     tracing::warn!(
         "client {} ({}) closed for overcoming of output buffer limits: {pending} bytes unread",

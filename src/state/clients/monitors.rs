@@ -12,7 +12,7 @@ const BY_HOT_KEYS: u8 = 2;
 
 /// The connections in MONITOR mode.
 #[derive(Default)]
-pub struct Monitors {
+pub(crate) struct Monitors {
     list: RwLock<Vec<Monitor>>,
     /// Who wants to see each request. HOTKEYS is among them, so that a request checks for both at once.
     wanted: AtomicU8,
@@ -33,7 +33,7 @@ impl Drop for Monitor {
 impl Monitors {
     /// Whether there are any monitors; costs one load.
     #[inline]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.wanted.load(Ordering::Relaxed) & BY_MONITORS != 0
     }
 
@@ -63,7 +63,7 @@ impl Monitors {
     }
 
     /// Adds a connection, unless it is already a monitor.
-    pub fn add(&self, client: &Arc<ClientShared>) {
+    pub(crate) fn add(&self, client: &Arc<ClientShared>) {
         if !client.has_flag(client_flag::MONITOR) {
             self.insert(Monitor { client: Arc::clone(client), labelled: None });
         }
@@ -85,7 +85,7 @@ impl Monitors {
     }
 
     /// Removes a connection, if it is a monitor.
-    pub fn remove(&self, client: &ClientShared) {
+    pub(crate) fn remove(&self, client: &ClientShared) {
         if client.has_flag(client_flag::MONITOR) {
             client.set_flag(client_flag::MONITOR, false);
             let mut list = self.list.write();
@@ -95,7 +95,7 @@ impl Monitors {
     }
 
     /// Sends a line, including its line ending, to all monitors.
-    pub fn tell(&self, line: Vec<u8>) {
+    pub(crate) fn tell(&self, line: Vec<u8>) {
         let line: Arc<[u8]> = line.into();
         for Monitor { client, labelled } in self.list.read().iter() {
             client.send(Mail::Push(match labelled {

@@ -40,18 +40,18 @@ impl Pause {
 
     /// Whether a pause has begun that not all held requests have seen the end of.
     #[inline]
-    pub fn begun(&self) -> bool {
+    pub(crate) fn begun(&self) -> bool {
         self.mode.load(Ordering::Relaxed) != NONE
     }
 
     /// Whether the pause is over at `now_ms`, but some requests that it held have yet to continue.
-    pub fn is_ending(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_ending(&self, now_ms: i64) -> bool {
         self.begun() && self.at(now_ms).is_none() && !self.held.lock().is_empty()
     }
 
     /// Which requests are held at `now_ms` (Unix time), and until when.
     #[inline]
-    pub fn at(&self, now_ms: i64) -> Option<(Paused, i64)> {
+    pub(crate) fn at(&self, now_ms: i64) -> Option<(Paused, i64)> {
         let paused = match self.mode.load(Ordering::Acquire) {
             WRITES => Paused::Writes,
             ALL => Paused::All,
@@ -62,7 +62,7 @@ impl Pause {
     }
 
     /// Begins a pause. An existing pause is not shortened, and keeps holding what it holds.
-    pub fn begin(&self, mode: Paused, until_ms: i64, now_ms: i64) {
+    pub(crate) fn begin(&self, mode: Paused, until_ms: i64, now_ms: i64) {
         let current = self.at(now_ms);
         let mode = if current.is_some_and(|(mode, _)| mode == Paused::All) { Paused::All } else { mode };
         let until_ms = current.map_or(until_ms, |(_, until)| until_ms.max(until));
@@ -72,18 +72,18 @@ impl Pause {
     }
 
     /// Ends the pause and lets all requests continue.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         let held = self.held.lock();
         self.change(&held, if held.is_empty() { NONE } else { ENDING });
     }
 
     /// Records a connection whose request is held, to wake it when the pause changes.
-    pub fn hold(&self, client: &Arc<ClientShared>) {
+    pub(crate) fn hold(&self, client: &Arc<ClientShared>) {
         self.held.lock().insert(client.id, Arc::clone(client));
     }
 
     /// Removes a connection that has continued or closed.
-    pub fn release(&self, id: u64) {
+    pub(crate) fn release(&self, id: u64) {
         let mut held = self.held.lock();
         held.remove(&id);
         if held.is_empty() && self.mode.load(Ordering::Relaxed) == ENDING {

@@ -22,17 +22,17 @@ const DONE: u8 = 2;
 /// A request that waits for keys.
 pub struct Waiter {
     /// The connection.
-    pub client: Arc<ClientShared>,
+    pub(crate) client: Arc<ClientShared>,
     /// The connection's user.
-    pub user: Arc<User>,
+    pub(crate) user: Arc<User>,
     /// Its database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// Its protocol version.
-    pub proto: Proto,
+    pub(crate) proto: Proto,
     /// The number of its command.
-    pub row: usize,
+    pub(crate) row: usize,
     /// The request, which runs again when a key changes.
-    pub request: OwnedArgs,
+    pub(crate) request: OwnedArgs,
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
     /// Its client, who may be connected to another node.
@@ -49,7 +49,7 @@ pub struct Waiter {
 
 impl Waiter {
     /// A request that starts to wait.
-    pub fn new(
+    pub(crate) fn new(
         client: &Arc<ClientShared>,
         user: &Arc<User>,
         db: usize,
@@ -77,7 +77,7 @@ impl Waiter {
 
     /// Claims the waiter for an attempt to serve it; returns false if it no longer waits or another thread is
     /// serving it.
-    pub fn begin(&self) -> bool {
+    pub(crate) fn begin(&self) -> bool {
         let begun = self.change(WAITING, SERVING);
         if begun {
             self.pushes_before.store(self.client.pushes_sent(), Ordering::Relaxed);
@@ -87,32 +87,32 @@ impl Waiter {
 
     /// The number of pushes its connection had been sent when the last attempt began: these precede the
     /// reply, later ones follow it.
-    pub fn pushes_before(&self) -> usize {
+    pub(crate) fn pushes_before(&self) -> usize {
         self.pushes_before.load(Ordering::Relaxed)
     }
 
     /// Ends an attempt that found nothing: the request keeps waiting.
-    pub fn wait_on(&self) {
+    pub(crate) fn wait_on(&self) {
         debug_assert_eq!(self.state.load(Ordering::Relaxed), SERVING);
         self.state.store(WAITING, Ordering::Release);
     }
 
     /// Ends an attempt that answered the request.
-    pub fn served(&self) {
+    pub(crate) fn served(&self) {
         debug_assert_eq!(self.state.load(Ordering::Relaxed), SERVING);
         self.state.store(DONE, Ordering::Release);
     }
 
     /// Ends the wait from outside (timeout, closed connection, CLIENT UNBLOCK). Returns false if the request
     /// has been served or is just being served: then check again.
-    pub fn cancel(&self) -> bool {
+    pub(crate) fn cancel(&self) -> bool {
         self.change(WAITING, DONE)
     }
 
     /// Makes its client repeat the request, wherever its keys are served now. Does nothing if it no longer
     /// waits, or is just being served: the thread that serves it will notice that the keys are not served
     /// here.
-    pub fn send_on(&self) {
+    pub(crate) fn send_on(&self) {
         if self.cancel() {
             match &self.guest {
                 Some(guest) => guest.bell.ring(),
@@ -127,12 +127,12 @@ impl Waiter {
     }
 
     /// Whether its reply is or may be on the way: the request is being served, or has been.
-    pub fn is_begun(&self) -> bool {
+    pub(crate) fn is_begun(&self) -> bool {
         self.state.load(Ordering::Acquire) != WAITING
     }
 
     /// Whether the request no longer waits.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.state.load(Ordering::Acquire) == DONE
     }
 

@@ -14,21 +14,21 @@ const ENDLESS_US: u32 = 60_000_000;
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Activity {
     /// Its `run_id`.
-    pub run: String,
-    pub uptime_ms: u64,
-    pub hits: u64,
-    pub misses: u64,
-    pub upstream_reads: u64,
-    pub upstream_hits: u64,
-    pub errors: u64,
-    pub refused_writes: u64,
+    pub(crate) run: String,
+    pub(crate) uptime_ms: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) upstream_reads: u64,
+    pub(crate) upstream_hits: u64,
+    pub(crate) errors: u64,
+    pub(crate) refused_writes: u64,
     /// Refused writes by their cache, and again by their reason, unless that is memory.
-    pub refusals: BTreeMap<Cause, u64>,
+    pub(crate) refusals: BTreeMap<Cause, u64>,
     /// Numbers of requests, by the time in us within which they were answered.
-    pub waits: BTreeMap<u32, u64>,
+    pub(crate) waits: BTreeMap<u32, u64>,
     /// Numbers of errors, by their code. These are sent at the end of the message.
     #[serde(skip)]
-    pub error_codes: BTreeMap<Vec<u8>, u64>,
+    pub(crate) error_codes: BTreeMap<Vec<u8>, u64>,
 }
 
 /// Why or where writes are refused.

@@ -112,7 +112,7 @@ pub struct Ticket {
 
 impl Ticket {
     /// The number of its `nth` request. That of one which may block is odd, which `Completions::add` relies on.
-    pub fn number(&self, nth: usize, may_block: bool) -> u64 {
+    pub(crate) fn number(&self, nth: usize, may_block: bool) -> u64 {
         debug_assert!(nth < self.count, "the ticket has no number for this request");
         self.first.wrapping_add(2 * nth as u64) | u64::from(may_block)
     }
@@ -150,12 +150,12 @@ impl Awaited {
     }
 
     /// Sets the process that the numbers belong to.
-    pub fn set_incarnation(&self, incarnation: u64) {
+    pub(crate) fn set_incarnation(&self, incarnation: u64) {
         self.incarnation.store(incarnation, Ordering::Release);
     }
 
     /// Gives `worker` numbers for `count` requests.
-    pub fn begin(&self, worker: usize, count: usize) -> Ticket {
+    pub(crate) fn begin(&self, worker: usize, count: usize) -> Ticket {
         let window = &mut self.lanes[worker].lock().window;
         let start = window.next;
         window.next += 2 * count.max(1) as u64;
@@ -166,7 +166,7 @@ impl Awaited {
     }
 
     /// Notes that the requests of `ticket`, whose answers had so many bytes, will not be sent again.
-    pub fn end(&self, ticket: &Ticket, answer_bytes: usize) {
+    pub(crate) fn end(&self, ticket: &Ticket, answer_bytes: usize) {
         let mut lane = self.lanes[ticket.lane].lock();
         lane.window.open.remove(&ticket.start);
         lane.needless_bytes += answer_bytes + ticket.count * RECORD_BYTES;
@@ -178,7 +178,7 @@ impl Awaited {
     }
 
     /// This process and its windows.
-    pub fn own(&self) -> (u64, Vec<Window>) {
+    pub(crate) fn own(&self) -> (u64, Vec<Window>) {
         let window = |lane: &Mutex<Lane>| {
             let mut lane = lane.lock();
             lane.needless_bytes = 0;
@@ -188,7 +188,7 @@ impl Awaited {
     }
 
     /// Takes in what [`Awaited::own`] has returned at `node`, unless later windows have overtaken it.
-    pub fn learn(&self, node: NodeId, (incarnation, windows): (u64, Vec<Window>)) {
+    pub(crate) fn learn(&self, node: NodeId, (incarnation, windows): (u64, Vec<Window>)) {
         let mut told = self.told.lock();
         if told
             .get(&node)

@@ -36,8 +36,8 @@ const NAMELESS_POOL: u32 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// Of its address, its user, and its library's name and version.
-    pub hash: u64,
-    pub is_named: bool,
+    pub(crate) hash: u64,
+    pub(crate) is_named: bool,
 }
 
 impl Identity {
@@ -50,14 +50,14 @@ impl Identity {
 /// What one connection has shown.
 #[derive(Clone, Copy)]
 pub(crate) struct Evidence {
-    pub identity: Identity,
-    pub created_ms: i64,
-    pub has_asked: bool,
+    pub(crate) identity: Identity,
+    pub(crate) created_ms: i64,
+    pub(crate) has_asked: bool,
     /// See [`AwareClients::take_expected`].
-    pub is_expected: bool,
+    pub(crate) is_expected: bool,
     /// Its sampled requests, and those of them that were for other nodes' slots.
-    pub sampled: u32,
-    pub foreign: u32,
+    pub(crate) sampled: u32,
+    pub(crate) foreign: u32,
 }
 
 impl Evidence {

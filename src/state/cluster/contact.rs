@@ -24,7 +24,7 @@ const MAX_REFUSED_LINKS: usize = 100;
 
 /// A node's observations of its contact with others.
 #[derive(Default)]
-pub struct Contact(Mutex<Noticed>);
+pub(crate) struct Contact(Mutex<Noticed>);
 
 #[derive(Default)]
 struct Noticed {
@@ -42,39 +42,39 @@ struct Noticed {
 
 /// A node that could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// When it began, by the node's clock.
-    pub since_ns: u64,
+    pub(crate) since_ns: u64,
     /// When it was last observed.
     pub(super) seen_ns: u64,
     /// The error.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 /// A node's attempt to join a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joining {
+pub(crate) struct Joining {
     /// The node it asks.
-    pub asks: String,
+    pub(crate) asks: String,
     /// When it began, by the node's clock.
-    pub since_ns: u64,
+    pub(crate) since_ns: u64,
     /// The latest result.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 impl Contact {
     /// Records why a lease was refused.
-    pub fn refused(&self, why: String) {
+    pub(crate) fn refused(&self, why: String) {
         self.0.lock().refusal = why;
     }
 
     /// Why the last refused lease was refused.
-    pub fn refusal(&self) -> String {
+    pub(crate) fn refusal(&self) -> String {
         self.0.lock().refusal.clone()
     }
 
     /// Records that `node` was reached.
-    pub fn reached(&self, node: NodeId) {
+    pub(crate) fn reached(&self, node: NodeId) {
         self.0.lock().failures.remove(&node);
     }
 
@@ -89,7 +89,7 @@ impl Contact {
     }
 
     /// Records that `node` could not be reached.
-    pub fn failed(&self, node: NodeId, why: String, now_ns: u64) {
+    pub(crate) fn failed(&self, node: NodeId, why: String, now_ns: u64) {
         let failures = &mut self.0.lock().failures;
         let since_ns = failures
             .get(&node)
@@ -99,25 +99,25 @@ impl Contact {
     }
 
     /// The nodes that cannot be reached.
-    pub fn unreached(&self, now_ns: u64) -> VecMap<NodeId, Failure> {
+    pub(crate) fn unreached(&self, now_ns: u64) -> VecMap<NodeId, Failure> {
         let mut failures = self.0.lock().failures.clone();
         failures.retain(|_, failure| now_ns.saturating_sub(failure.seen_ns) < FAILURE_TIMEOUT_NS);
         failures
     }
 
     /// Records that a link to `node` leads through another node. Returns whether that is new.
-    pub fn note_relayed(&self, node: NodeId, now_ns: u64) -> bool {
+    pub(crate) fn note_relayed(&self, node: NodeId, now_ns: u64) -> bool {
         let before = self.0.lock().relayed.insert(node, now_ns);
         before.is_none_or(|seen_ns| now_ns.saturating_sub(seen_ns) >= FAILURE_TIMEOUT_NS)
     }
 
     /// Records that a link to `node` is direct. Returns whether that is new.
-    pub fn note_direct(&self, node: NodeId) -> bool {
+    pub(crate) fn note_direct(&self, node: NodeId) -> bool {
         self.0.lock().relayed.remove(&node).is_some()
     }
 
     /// The nodes that are reached only through others.
-    pub fn relayed(&self, now_ns: u64) -> Vec<NodeId> {
+    pub(crate) fn relayed(&self, now_ns: u64) -> Vec<NodeId> {
         let relayed = &mut self.0.lock().relayed;
         relayed.retain(|_, seen_ns| now_ns.saturating_sub(*seen_ns) < FAILURE_TIMEOUT_NS);
         relayed.keys().copied().collect()
@@ -125,7 +125,7 @@ impl Contact {
 
     /// Records that a link from `from` was refused. Returns whether to log it: refused peers retry at once, and may
     /// be anybody.
-    pub fn refused_link(&self, from: IpAddr, why: &LinkError, now_ns: u64) -> bool {
+    pub(crate) fn refused_link(&self, from: IpAddr, why: &LinkError, now_ns: u64) -> bool {
         let mut noticed = self.0.lock();
         if matches!(why, LinkError::Version { .. }) {
             noticed.incompatible = Some((now_ns, from, why.to_string()));
@@ -147,7 +147,7 @@ impl Contact {
     }
 
     /// Records which node this one asks to join, and the result. Returns whether the result is new.
-    pub fn joining(&self, asks: &str, why: &str, now_ns: u64) -> bool {
+    pub(crate) fn joining(&self, asks: &str, why: &str, now_ns: u64) -> bool {
         let joining = &mut self.0.lock().joining;
         let since_ns = joining.as_ref().map_or(now_ns, |joining| joining.since_ns);
         let is_news = joining.as_ref().is_none_or(|joining| joining.why != why);
@@ -156,12 +156,12 @@ impl Contact {
     }
 
     /// Records that this node has joined.
-    pub fn joined(&self) {
+    pub(crate) fn joined(&self) {
         self.0.lock().joining = None;
     }
 
     /// This node's attempt to join a cluster, if it has not joined yet.
-    pub fn search(&self) -> Option<Joining> {
+    pub(crate) fn search(&self) -> Option<Joining> {
         self.0.lock().joining.clone()
     }
 }

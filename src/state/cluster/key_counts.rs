@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct DbCount {
     /// The database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// The number of keys.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// The number of keys with an expiry.
-    pub volatile: usize,
+    pub(crate) volatile: usize,
     /// The number of hashes with expiring fields.
-    pub fielded: usize,
+    pub(crate) fielded: usize,
     /// When one of the keys with an expiry expires, as Unix time in ms.
-    pub sample_ms: Option<i64>,
+    pub(crate) sample_ms: Option<i64>,
 }
 
 impl DbCount {
@@ -49,9 +49,9 @@ impl DbCount {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionCount {
     /// The epoch of the primary that has counted them.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The databases that have keys.
-    pub dbs: Vec<DbCount>,
+    pub(crate) dbs: Vec<DbCount>,
 }
 
 impl PartitionCount {

@@ -118,20 +118,20 @@ impl Cluster {
     /// changed afterwards, the lease had lapsed in between, and the data may be out of date. (A script may
     /// run for longer than a lease lasts.)
     #[inline]
-    pub fn lease_epoch(&self) -> u64 {
+    pub(crate) fn lease_epoch(&self) -> u64 {
         self.lease.epoch.load(Ordering::Acquire)
     }
 
     /// Whether this node has held its lease without a gap since [`Cluster::lease_epoch`] returned
     /// `lease_epoch`. Data read in between was up to date.
     #[inline]
-    pub fn has_lease_since(&self, lease_epoch: u64) -> bool {
+    pub(crate) fn has_lease_since(&self, lease_epoch: u64) -> bool {
         self.has_lease() && self.lease_epoch() == lease_epoch
     }
 
     /// Starts a new lease epoch, so that no read or write that is still unanswered counts as covered by the
     /// lease.
-    pub fn end_lease_epoch(&self) {
+    pub(crate) fn end_lease_epoch(&self) {
         self.lease.epoch.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -159,12 +159,12 @@ impl Cluster {
     }
 
     /// The remaining time of the lease, in ms.
-    pub fn lease_left_ms(&self) -> u64 {
+    pub(crate) fn lease_left_ms(&self) -> u64 {
         self.lease.until_ns.load(Ordering::Acquire).saturating_sub(self.now_ns()) / 1_000_000
     }
 
     /// How long this node has had no lease, in ms; `None` if it has one.
-    pub fn unleased_ms(&self) -> Option<u64> {
+    pub(crate) fn unleased_ms(&self) -> Option<u64> {
         let (now_ns, until_ns) = (self.now_ns(), self.lease.until_ns.load(Ordering::Acquire));
         (now_ns >= until_ns).then(|| (now_ns - until_ns) / 1_000_000)
     }
@@ -173,36 +173,36 @@ impl Cluster {
 /// Checks that this node has held its lease for as long as it read data for a few replies: otherwise the data
 /// may have been out of date.
 #[derive(Clone, Copy, Default)]
-pub struct LeaseCheck {
+pub(crate) struct LeaseCheck {
     /// Whether there are replies to check.
-    pub is_due: bool,
+    pub(crate) is_due: bool,
     /// The [`Cluster::lease_epoch`] before their requests ran.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
 }
 
 impl LeaseCheck {
     /// Call this before a request runs.
     #[inline]
-    pub fn begin(&mut self, cluster: &Cluster) {
+    pub(crate) fn begin(&mut self, cluster: &Cluster) {
         if !self.is_due {
             self.epoch = cluster.lease_epoch();
         }
     }
 
     /// Whether all replies pass the check at this moment.
-    pub fn passes(self, cluster: &Cluster) -> bool {
+    pub(crate) fn passes(self, cluster: &Cluster) -> bool {
         !self.is_due || cluster.has_lease_since(self.epoch)
     }
 
     /// Checks the replies now if they pass; otherwise the check stays due.
     #[inline]
-    pub fn try_pass(&mut self, cluster: &Cluster) {
+    pub(crate) fn try_pass(&mut self, cluster: &Cluster) {
         self.is_due = !self.passes(cluster);
     }
 
     /// Checks the replies and begins anew. Call this before awaiting anything: the lease may lapse during the
     /// wait, which does not make earlier reads stale.
-    pub fn end(&mut self, cluster: &Cluster) -> bool {
+    pub(crate) fn end(&mut self, cluster: &Cluster) -> bool {
         let passes = self.passes(cluster);
         *self = LeaseCheck { is_due: false, epoch: cluster.lease_epoch() };
         passes

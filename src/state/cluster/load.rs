@@ -23,13 +23,13 @@ pub(crate) const HANGS: &str = "the disk does not respond";
 /// their errors by code and their [`Progress`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Load {
-    pub used_bytes: usize,
+    pub(crate) used_bytes: usize,
     /// Its `maxmemory`.
-    pub max_bytes: usize,
-    pub clients: usize,
+    pub(crate) max_bytes: usize,
+    pub(crate) clients: usize,
     /// The commands of its clients, in all and lately.
-    pub requests: u64,
-    pub requests_per_s: u64,
+    pub(crate) requests: u64,
+    pub(crate) requests_per_s: u64,
 }
 
 impl Load {
@@ -49,17 +49,17 @@ impl Load {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Storage {
     /// Its `appendfsync`, if it has a log.
-    pub appendfsync: Option<String>,
+    pub(crate) appendfsync: Option<String>,
     /// Its `save`, if it saves snapshots by that.
-    pub save: String,
+    pub(crate) save: String,
     /// When its process last saved a snapshot, as Unix time in s, and whether the latest attempt has failed.
-    pub saved_s: Option<i64>,
-    pub has_save_failed: bool,
+    pub(crate) saved_s: Option<i64>,
+    pub(crate) has_save_failed: bool,
     /// See [`Storage::failure`].
-    pub failure: Option<String>,
-    pub free_bytes: Option<u64>,
+    pub(crate) failure: Option<String>,
+    pub(crate) free_bytes: Option<u64>,
     /// The partitions that it leads but does not serve yet, as they wait for other nodes' copies.
-    pub waiting: PartitionSet,
+    pub(crate) waiting: PartitionSet,
     /// It holds its place in the encoding.
     unused: bool,
 }
@@ -96,11 +96,11 @@ pub(crate) fn free_disk_bytes(config: &Config) -> Option<u64> {
 
 /// What a node tells the others.
 pub(crate) struct Report {
-    pub load: Load,
-    pub storage: Storage,
-    pub activity: Activity,
-    pub room: usize,
-    pub progress: Progress,
+    pub(crate) load: Load,
+    pub(crate) storage: Storage,
+    pub(crate) activity: Activity,
+    pub(crate) room: usize,
+    pub(crate) progress: Progress,
 }
 
 /// What a node has told, and when.

@@ -19,11 +19,11 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 /// Settings of the cluster that a client has changed.
-pub struct SettingsProposal {
+pub(crate) struct SettingsProposal {
     /// The settings.
-    pub settings: Settings,
+    pub(crate) settings: Settings,
     /// When they were changed, by the node's clock.
-    pub since_ns: u64,
+    pub(crate) since_ns: u64,
     /// If the settings are one user, the rules that the command has added to it.
     pub(crate) edit: Option<Edit>,
     /// The number of the `Change::Once` that carries it.
@@ -35,13 +35,13 @@ pub struct SettingsProposal {
 
 impl SettingsProposal {
     /// Sets the outcome; `None` if it is unknown. A node does so through `OpenSettings::answer`, which also has the settings closed.
-    pub fn answer(&self, outcome: Option<Outcome>) {
+    pub(crate) fn answer(&self, outcome: Option<Outcome>) {
         *self.answer.lock() = Some(outcome);
         self.waker.wake();
     }
 
     /// Ready with the outcome once it is set.
-    pub fn poll(&self, task: &mut Context<'_>) -> Poll<Option<Outcome>> {
+    pub(crate) fn poll(&self, task: &mut Context<'_>) -> Poll<Option<Outcome>> {
         self.waker.register(task.waker());
         self.answer.lock().map_or(Poll::Pending, Poll::Ready)
     }
@@ -136,7 +136,7 @@ impl Cluster {
     }
 
     /// Has all members agree on `settings`.
-    pub fn propose_settings(&self, settings: Settings) -> Arc<SettingsProposal> {
+    pub(crate) fn propose_settings(&self, settings: Settings) -> Arc<SettingsProposal> {
         self.propose(settings, None)
     }
 

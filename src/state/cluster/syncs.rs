@@ -13,11 +13,11 @@ pub struct Syncs {
     /// The copies that it has sent whole, by cause.
     pub full_syncs: [u64; Cause::ALL.len()],
     /// The comparisons by checksums that it has begun, because a history was too short.
-    pub comparisons: u64,
+    pub(crate) comparisons: u64,
     /// The bytes of all parts, queries and answers.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// How often it has had a node's copies taken out of sync.
-    pub replicas_cut_off: u64,
+    pub(crate) replicas_cut_off: u64,
     /// The memory of its histories.
     pub(crate) history_bytes: usize,
     /// The number of its own copies that are behind.

@@ -14,7 +14,6 @@ pub(crate) use recorder::Recorder;
 use crate::config::cache::POLICIES;
 use crate::config::{Config, id};
 use crate::state::State;
-use crate::store::entry::Entry;
 
 /// How the 24 access bits of an entry are used: for the second of the last access, or for Redis's logarithmic
 /// counter.
@@ -52,7 +51,8 @@ const LFU_START: u32 = 5;
 impl AccessClock {
     /// The clock that the node's eviction policy needs.
     #[inline]
-    pub fn of(config: &Config) -> AccessClock {
+    #[cfg(test)]
+    pub(crate) fn of(config: &Config) -> AccessClock {
         AccessClock::under(config, config.int(id::MAXMEMORY_POLICY) as usize)
     }
 
@@ -82,23 +82,13 @@ impl AccessClock {
 
     /// The access bits of a new key.
     #[inline]
-    pub fn fresh(self, now_ms: i64) -> u32 {
+    pub(crate) fn fresh(self, now_ms: i64) -> u32 {
         if self.lfu { minutes(now_ms) << 8 | LFU_START } else { seconds(now_ms) }
-    }
-
-    /// Records an access.
-    #[inline]
-    pub fn touch(self, entry: &mut Entry, now_ms: i64) {
-        let clock = entry.clock();
-        let new = self.next(clock, now_ms);
-        if new != clock {
-            entry.set_clock(new);
-        }
     }
 
     /// The new access bits of a key that had `clock` and is accessed.
     #[inline]
-    pub fn next(self, clock: u32, now_ms: i64) -> u32 {
+    pub(crate) fn next(self, clock: u32, now_ms: i64) -> u32 {
         if !self.lfu {
             return seconds(now_ms);
         }
@@ -112,7 +102,7 @@ impl AccessClock {
 
     /// The access bits of a key that was last used `idle_seconds` ago, or has the counter `frequency`,
     /// whichever this clock uses.
-    pub fn restored(self, idle_seconds: Option<u64>, frequency: Option<u8>, now_ms: i64) -> u32 {
+    pub(crate) fn restored(self, idle_seconds: Option<u64>, frequency: Option<u8>, now_ms: i64) -> u32 {
         match (self.lfu, idle_seconds, frequency) {
             (true, _, Some(frequency)) => minutes(now_ms) << 8 | u32::from(frequency),
             // The idle time is capped at what the clock can represent; otherwise a very old key would look
@@ -123,7 +113,7 @@ impl AccessClock {
     }
 
     /// The current value (0 to 255) of the access counter in `clock`.
-    pub fn frequency(self, clock: u32, now_ms: i64) -> u32 {
+    pub(crate) fn frequency(self, clock: u32, now_ms: i64) -> u32 {
         let decay =
             if self.decay_minutes > 0 { idle_minutes(clock, now_ms) / self.decay_minutes as u32 } else { 0 };
         (clock & 0xFF).saturating_sub(decay)
@@ -131,7 +121,7 @@ impl AccessClock {
 
     /// The seconds since the last access, according to `clock`; only precise to the minute if it is a
     /// counter.
-    pub fn idle_s(self, clock: u32, now_ms: i64) -> u64 {
+    pub(crate) fn idle_s(self, clock: u32, now_ms: i64) -> u64 {
         if self.lfu {
             return u64::from(idle_minutes(clock, now_ms)) * 60;
         }
@@ -139,7 +129,7 @@ impl AccessClock {
     }
 
     /// The seconds since the last access, according to `clock`, which must not be a counter.
-    pub fn idle_seconds(clock: u32, now_ms: i64) -> u32 {
+    pub(crate) fn idle_seconds(clock: u32, now_ms: i64) -> u32 {
         passed(seconds(now_ms), clock, 0xFF_FFFF, 3600)
     }
 }

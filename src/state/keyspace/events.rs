@@ -16,7 +16,14 @@ impl State {
 
     /// Publishes a keyspace event, if its `class` is enabled. In a cluster it leaves with the next entry of `partition`.
     #[inline]
-    pub fn notify(&self, partition: Option<&mut Partition>, class: i64, event: &str, db: usize, key: &[u8]) {
+    pub(crate) fn notify(
+        &self,
+        partition: Option<&mut Partition>,
+        class: i64,
+        event: &str,
+        db: usize,
+        key: &[u8],
+    ) {
         if self.notifies(class) {
             self.publish_event(partition, class, event, (db, key), 0);
         }
@@ -141,7 +148,7 @@ pub(crate) fn is_recording() -> bool {
 }
 
 /// Runs `work`, and records its keyspace events instead of publishing them.
-pub fn recording<R>(work: impl FnOnce() -> R) -> (R, Vec<transaction::Event>) {
+pub(crate) fn recording<R>(work: impl FnOnce() -> R) -> (R, Vec<transaction::Event>) {
     // The thread goes on after a panic, and must then publish again.
     struct Recording;
     impl Drop for Recording {
@@ -163,7 +170,7 @@ pub(crate) fn unrecorded(work: impl FnOnce()) {
 }
 
 /// Runs `work` without publishing keyspace events.
-pub fn silently<R>(work: impl FnOnce() -> R) -> R {
+pub(crate) fn silently<R>(work: impl FnOnce() -> R) -> R {
     // As above.
     struct Silence(bool);
     impl Drop for Silence {

@@ -24,7 +24,6 @@ mod tolerance;
 mod weights;
 
 pub(crate) use remote::{has_made_up_for_others, relieve, shares_in};
-pub use remote::{make_room_at, shares};
 pub(crate) use scope::{Scope, evicts_in, node_bytes};
 
 use super::access::adaptive::Adaptive;
@@ -58,7 +57,7 @@ const STANDBY_DIVISOR: usize = 4;
 const NOTIFICATION_COPIES: usize = 3;
 
 /// The state of eviction.
-pub struct Eviction {
+pub(crate) struct Eviction {
     /// For the caches by database, then for [`Scope::Shared`].
     scopes: Box<[Progress]>,
     workers: usize,
@@ -134,11 +133,6 @@ impl Eviction {
     }
 
     /// Records that memory usage is below its limit, so that there may be something to evict next time.
-    pub fn note_room(&self) {
-        self.note_room_in(Scope::Shared);
-    }
-
-    /// [`Eviction::note_room`] for any scope.
     pub(crate) fn note_room_in(&self, scope: Scope) {
         self.of(scope).set_stuck_under(0);
     }
@@ -156,7 +150,7 @@ impl Eviction {
 
 /// The result of an eviction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub(crate) enum Room {
     /// There is enough memory, or will be once clients have been notified of evicted keys.
     Made,
     /// There is more to evict than was done in one call.
@@ -167,7 +161,7 @@ pub enum Room {
 
 /// Whether memory usage exceeds `maxmemory`. Replies and scripts do not count: evicting keys would not free them.
 #[inline]
-pub fn is_over(state: &State) -> bool {
+pub(crate) fn is_over(state: &State) -> bool {
     Scope::Shared.is_over(state)
 }
 
@@ -237,7 +231,7 @@ fn settings_number(state: &State) -> i64 {
 /// Evicts entries until memory usage is below `maxmemory`, or would be without the notifications about
 /// evicted keys. Such a notification may take more memory than the entry did, and evicting more entries for
 /// it would end with an empty node. So this excess is tolerated for a while.
-pub fn make_room(state: &State, stats: &WorkerStats, now_ms: i64) -> Room {
+pub(crate) fn make_room(state: &State, stats: &WorkerStats, now_ms: i64) -> Room {
     make_room_in(state, stats, now_ms, Scope::Shared)
 }
 

@@ -19,25 +19,25 @@ use crate::store::table::Keyed;
 use crate::store::value::Object;
 
 /// Removes expired keys and fields.
-pub struct Expiry<'a> {
+pub(crate) struct Expiry<'a> {
     state: &'a State,
     stats: &'a WorkerStats,
     now_ms: i64,
     /// What is left of the removed values. Drop it after leaving the partitions.
-    pub dead: Vec<Garbage>,
+    pub(crate) dead: Vec<Garbage>,
     /// Removed keys that clients wait for: readers of a group must hear that their stream is gone.
-    pub ready: Vec<DbKey>,
+    pub(crate) ready: Vec<DbKey>,
 }
 
 impl<'a> Expiry<'a> {
     /// Prepares to remove what has expired at the Unix time `now_ms`, and to count it in `stats`.
-    pub fn new(state: &'a State, stats: &'a WorkerStats, now_ms: i64) -> Expiry<'a> {
+    pub(crate) fn new(state: &'a State, stats: &'a WorkerStats, now_ms: i64) -> Expiry<'a> {
         Expiry { state, stats, now_ms, dead: Vec::new(), ready: Vec::new() }
     }
 
     /// Removes the expired `key` of database `db`, unless it is a placeholder that is still needed; `h` is its hash.
     #[cold]
-    pub fn remove_key(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
+    pub(crate) fn remove_key(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
         let is_due = |entry: &Entry| entry.key() == key && !entry.is_locked(self.now_ms);
         if let Some(entry) = partition.dbs[db].remove_if(h, is_due) {
             // A follower would run the command that has met the key on its old value.
@@ -75,7 +75,7 @@ impl<'a> Expiry<'a> {
 
     /// Removes the expired fields of the hash at `key` in database `db`; `h` is the key's hash.
     #[cold]
-    pub fn remove_fields(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
+    pub(crate) fn remove_fields(&mut self, partition: &mut Partition, db: usize, h: u32, key: &[u8]) {
         if let Some(gone) = partition.dbs[db].expire_fields(h, key, self.now_ms, usize::MAX) {
             self.note_gone(partition, db, gone);
         }
@@ -86,7 +86,7 @@ impl<'a> Expiry<'a> {
     ///
     /// On a replica, nothing expires unless its primary says so; only records of entries that are already
     /// gone are removed.
-    pub fn remove_due(&mut self, number: u8, partition: &mut Partition, looks: usize) -> bool {
+    pub(crate) fn remove_due(&mut self, number: u8, partition: &mut Partition, looks: usize) -> bool {
         if !partition.is_led() {
             let awaiting = partition.dbs.awaiting_expiry().into_iter();
             return awaiting.fold(false, |more, db| {

@@ -25,7 +25,7 @@ const PAGE: usize = 64 << 10;
 const ORDERED: usize = 1 << 19;
 
 /// Large data to be dropped.
-pub enum Garbage {
+pub(crate) enum Garbage {
     /// A value.
     Object(Object),
     /// Tables with all their entries.
@@ -79,7 +79,7 @@ enum Job {
 }
 
 /// The queue of data to drop, with its counters.
-pub struct Lazyfree {
+pub(crate) struct Lazyfree {
     jobs: Sender<Job>,
     queue: Receiver<Job>,
     pending: AtomicUsize,
@@ -104,7 +104,7 @@ impl Default for Lazyfree {
 
 impl Lazyfree {
     /// Queues `garbage` for the thread.
-    pub fn add(&self, garbage: Garbage) {
+    pub(crate) fn add(&self, garbage: Garbage) {
         let bytes = garbage.bytes();
         self.announce(bytes);
         self.add_announced(garbage, bytes);
@@ -124,7 +124,7 @@ impl Lazyfree {
     /// Disposes of a value. A small one is dropped at once. A large one is queued for the thread if
     /// `in_thread` is set, and otherwise returned to the caller, which drops it after leaving all partitions.
     #[inline]
-    pub fn dispose(&self, object: Object, in_thread: bool) -> Option<Garbage> {
+    pub(crate) fn dispose(&self, object: Object, in_thread: bool) -> Option<Garbage> {
         if !is_large(&object) {
             return None;
         }
@@ -138,13 +138,13 @@ impl Lazyfree {
 
     /// Disposes of an entry's value like [`Lazyfree::dispose`]; the rest of the entry is dropped at once.
     #[inline]
-    pub fn dispose_entry(&self, entry: Entry, in_thread: bool) -> Option<Garbage> {
+    pub(crate) fn dispose_entry(&self, entry: Entry, in_thread: bool) -> Option<Garbage> {
         self.dispose(entry.into_object()?, in_thread)
     }
 
     /// Drops queued data until [`Lazyfree::stop`] is called, with calls of `rest` in between if there is
     /// much.
-    pub fn run(&self, rest: impl Fn()) {
+    pub(crate) fn run(&self, rest: impl Fn()) {
         while let Ok(Job::Drop(garbage, bytes)) = self.queue.recv() {
             let len = garbage.len();
             garbage.drop_slowly(|| {
@@ -161,7 +161,7 @@ impl Lazyfree {
 
     /// Has the calling worker take back its memory after each portion that the thread drops, for ever. Otherwise it would
     /// take back many at some allocation, while its clients wait.
-    pub async fn take_back(&self) {
+    pub(crate) async fn take_back(&self) {
         loop {
             let seen = self.portions.get();
             self.portions.wait_for(|portions| portions != seen).await;
@@ -177,27 +177,27 @@ impl Lazyfree {
     }
 
     /// Ends the thread once it has dropped everything queued so far.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.send(Job::Stop);
     }
 
     /// The number of values queued and not dropped yet.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.pending.load(Ordering::Relaxed)
     }
 
     /// The approximate size of the queued values, in bytes.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.pending_bytes.load(Ordering::Acquire)
     }
 
     /// The number of values that the thread has dropped since the start or the last reset.
-    pub fn freed(&self) -> u64 {
+    pub(crate) fn freed(&self) -> u64 {
         self.freed.load(Ordering::Relaxed)
     }
 
     /// Resets the count of dropped values.
-    pub fn reset_freed(&self) {
+    pub(crate) fn reset_freed(&self) {
         self.freed.store(0, Ordering::Relaxed);
     }
 

@@ -32,18 +32,19 @@ mod uncommitted;
 mod warm;
 mod watched;
 
-pub use crate::cluster::metadata::PARTITIONS;
+pub(crate) use crate::cluster::metadata::PARTITIONS;
 pub(crate) use cached::Timed;
-pub use dbs::Dbs;
+pub(crate) use dbs::Dbs;
 pub(crate) use filing::{Requests, UNFILED};
 pub(crate) use sharding::{Sharding, Unsharded};
-pub use slots::{PartitionSet, SLOTS, SLOTS_PER_PARTITION, partition_of, slot, slot_of};
+pub use slots::{PartitionSet, partition_of, slot};
+pub(crate) use slots::{SLOTS, SLOTS_PER_PARTITION, slot_of};
 pub(crate) use slots::{has_hash_tag, hash_tag};
 pub(crate) use uncommitted::Uncommitted;
 pub(crate) use uncommitted::spare::free as free_spare_undo_logs;
 
 /// A key of one of the databases.
-pub type DbKey = (usize, Box<[u8]>);
+pub(crate) type DbKey = (usize, Box<[u8]>);
 
 /// Looks a [`DbKey`] up without a copy of the key.
 #[derive(Hash)]
@@ -83,7 +84,7 @@ pub struct Partition {
     /// What warm mode remembers, by database.
     warm: BTreeMap<usize, Notes>,
     /// Whether a paused script is still using it.
-    pub is_paused: bool,
+    pub(crate) is_paused: bool,
     /// What it has added to the node's memory; `None` for a scratch copy.
     pub(super) added: Option<super::usage::Added>,
     pub(in crate::state) compression: crate::state::compression::InPartition,
@@ -112,7 +113,7 @@ impl Partition {
     }
 
     /// Raises `flag` when `key` changes, until [`Partition::unwatch`].
-    pub fn watch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
+    pub(crate) fn watch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
         let flags = self.watched.entry((db, key.into())).or_default();
         if !flags.iter().any(|other| Arc::ptr_eq(other, flag)) {
             flags.push(Arc::clone(flag));
@@ -129,7 +130,7 @@ impl Partition {
     }
 
     /// Ends a watch.
-    pub fn unwatch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
+    pub(crate) fn unwatch(&mut self, db: usize, key: &[u8], flag: &Arc<AtomicBool>) {
         let id = (db, key.into());
         if let Some(flags) = self.watched.get_mut(&id) {
             flags.retain(|other| !Arc::ptr_eq(other, flag));
@@ -141,7 +142,7 @@ impl Partition {
 
     /// Tells the watchers of `key` that it changed.
     #[inline(always)]
-    pub fn touch(&self, db: usize, key: &[u8]) {
+    pub(crate) fn touch(&self, db: usize, key: &[u8]) {
         if !self.watched.is_empty() {
             self.touch_watched(db, key);
         }
@@ -156,7 +157,7 @@ impl Partition {
 
     /// Records the change of `key` for the replicas.
     #[inline(always)]
-    pub fn note_change(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn note_change(&mut self, db: usize, key: &[u8]) {
         if let Some(replication) = &mut self.replication {
             replication.note(db, key);
         }
@@ -189,7 +190,7 @@ impl Partition {
 
     /// Runs `change`, which removes `count` fields of `key` that expired by `now_ms`, and tells the replicas
     /// that instead of the key's new state.
-    pub fn note_expired_fields(
+    pub(crate) fn note_expired_fields(
         &mut self,
         db: usize,
         key: &[u8],
@@ -209,7 +210,7 @@ impl Partition {
     }
 
     /// Writes the current state of all changed keys to the replicas' effects.
-    pub fn note_states(&mut self) {
+    pub(crate) fn note_states(&mut self) {
         self.note_states_by(Replication::write_put);
     }
 
@@ -236,7 +237,7 @@ impl Partition {
     }
 
     /// Records these keys as changed, then does the same as [`Partition::note_states`].
-    pub fn note_states_of(&mut self, keys: &[(usize, Vec<u8>)]) {
+    pub(crate) fn note_states_of(&mut self, keys: &[(usize, Vec<u8>)]) {
         if let Some(own) = &mut self.replication {
             keys.iter().for_each(|(db, key)| own.note(*db, key));
         }
@@ -244,7 +245,7 @@ impl Partition {
     }
 
     /// Whether a replica is catching up.
-    pub fn is_syncing(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.replication.as_ref().is_some_and(|own| own.is_syncing())
     }
 
@@ -254,7 +255,7 @@ impl Partition {
     }
 
     /// Sends replicas the changes that no client waits for, such as expiry. `number` is the partition's own.
-    pub fn tell_copies(&mut self, number: u8) {
+    pub(crate) fn tell_copies(&mut self, number: u8) {
         if self.replication.as_ref().is_some_and(|replication| replication.has_changed()) {
             self.note_states();
         }
@@ -286,19 +287,19 @@ impl Partition {
 
     /// Whether this node is the partition's primary.
     #[inline]
-    pub fn is_led(&self) -> bool {
+    pub(crate) fn is_led(&self) -> bool {
         self.replication.as_ref().is_none_or(|replication| replication.role == Role::Primary)
     }
 
     /// Whether this node learned of the current primary from a map later than version `known`. A request
     /// routed by version `known` was meant for an earlier primary, even if that was this node.
-    pub fn is_newer_than(&self, known: u64) -> bool {
+    pub(crate) fn is_newer_than(&self, known: u64) -> bool {
         self.replication.as_ref().is_some_and(|replication| replication.since > known)
     }
 
     /// Discards all contents without telling watchers or replicas: the partition is about to be synced again,
     /// or belongs to another node. `lazyfree` does the work, which may take seconds.
-    pub fn empty(&mut self, lazyfree: &Lazyfree) {
+    pub(crate) fn empty(&mut self, lazyfree: &Lazyfree) {
         self.roll_back();
         (self.ledger, self.filing.has) = (None, 0);
         self.warm.clear();
@@ -317,7 +318,7 @@ impl Partition {
     }
 
     /// Takes all entries out of `db`, and notifies their watchers.
-    pub fn clear(&mut self, db: usize) -> Db {
+    pub(crate) fn clear(&mut self, db: usize) -> Db {
         self.break_claims();
         self.remember_all(db, db);
         self.effect(|out| effect::write_clear(out, db));
@@ -326,7 +327,7 @@ impl Partition {
     }
 
     /// Swaps two databases, and notifies the watchers of all keys in either.
-    pub fn swap(&mut self, a: usize, b: usize) {
+    pub(crate) fn swap(&mut self, a: usize, b: usize) {
         self.break_claims();
         if self.dbs[a].holds_nothing() && self.dbs[b].holds_nothing() {
             return;
@@ -358,17 +359,17 @@ impl Partition {
     }
 
     /// Notifies the watchers of all keys.
-    pub fn touch_all_watched(&self) {
+    pub(crate) fn touch_all_watched(&self) {
         self.watched.values().flatten().for_each(|flag| flag.store(true, Ordering::Relaxed));
     }
 
     /// The keys watched in database `db`.
-    pub fn watched(&self, db: usize) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn watched(&self, db: usize) -> impl Iterator<Item = &[u8]> {
         self.watched.keys().filter(move |(other, _)| *other == db).map(|(_, key)| &**key)
     }
 
     /// Appends a waiter to the queue for `key`.
-    pub fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
+    pub(crate) fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
         self.has_other_waiters = !waiter.pops || (self.has_other_waiters && !self.waiting.is_empty());
         self.has_prompt_guests = waiter.guest.as_ref().is_some_and(|guest| guest.bell.is_prompt)
             || (self.has_prompt_guests && !self.waiting.is_empty());
@@ -391,7 +392,7 @@ impl Partition {
 
     /// Whether any request waits for `key`.
     #[inline(always)]
-    pub fn is_awaited(&self, db: usize, key: &[u8]) -> bool {
+    pub(crate) fn is_awaited(&self, db: usize, key: &[u8]) -> bool {
         !self.waiting.is_empty() && self.has_waiters(db, key)
     }
 
@@ -401,7 +402,7 @@ impl Partition {
     }
 
     /// Makes all waiting requests start over, wherever their keys are served now.
-    pub fn send_waiters_on(&mut self) {
+    pub(crate) fn send_waiters_on(&mut self) {
         for (_, queue) in self.waiting.drain() {
             queue.iter().for_each(|waiter| waiter.send_on());
         }
@@ -409,7 +410,7 @@ impl Partition {
 
     /// The first waiter for `key` that is `wanted`, with its place in the queue. The search starts behind
     /// `passed`, which was tried before, or at the front if that one no longer waits.
-    pub fn next_waiter(
+    pub(crate) fn next_waiter(
         &self,
         db: usize,
         key: &[u8],
@@ -437,22 +438,22 @@ impl Partition {
     }
 
     /// The keys of `db` that requests wait for.
-    pub fn awaited(&self, db: usize) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn awaited(&self, db: usize) -> impl Iterator<Item = &[u8]> {
         self.waiting.keys().filter(move |(other, _)| *other == db).map(|(_, key)| &**key)
     }
 
     /// The number of keys that requests wait for.
-    pub fn awaited_len(&self) -> usize {
+    pub(crate) fn awaited_len(&self) -> usize {
         self.waiting.len()
     }
 
     /// The number of keys that requests of the command-table row `row` wait for.
-    pub fn awaited_by(&self, row: usize) -> usize {
+    pub(crate) fn awaited_by(&self, row: usize) -> usize {
         self.waiting.values().filter(|queue| queue.iter().any(|waiter| waiter.row == row)).count()
     }
 
     /// The number of watched keys.
-    pub fn watched_len(&self) -> usize {
+    pub(crate) fn watched_len(&self) -> usize {
         self.watched.len()
     }
 }

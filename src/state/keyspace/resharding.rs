@@ -222,7 +222,7 @@ impl State {
     }
 
     /// Takes over the cluster's table of regions; false if that must be tried again. The caller must not hold a partition.
-    pub fn adopt_regions(&self, map: &crate::cluster::metadata::Metadata) -> bool {
+    pub(crate) fn adopt_regions(&self, map: &crate::cluster::metadata::Metadata) -> bool {
         let Some(table) = Regions::read(map).map(Regions::begun) else {
             self.fail(
                 "cannot be a member of the cluster: its regions are those of a later version of Shoal".into(),

@@ -38,14 +38,14 @@ pub struct Versions {
 impl Versions {
     /// The numbers of a node that starts at this Unix time in ms. The first depends on the time, so that a
     /// number from before a restart is unlikely to fit another value.
-    pub fn new(unix_ms: i64) -> Versions {
+    pub(crate) fn new(unix_ms: i64) -> Versions {
         let alone = AtomicU64::new(unix_ms.unsigned_abs() % (MAX_FIRST / 2) * 2);
         Versions { alone, last: [const { AtomicU64::new(0) }; PARTITIONS] }
     }
 
     /// Returns a number for a value in `partition`, greater than all that this node knows of it.
     #[inline]
-    pub fn next(&self, partition: u8) -> u64 {
+    pub(crate) fn next(&self, partition: u8) -> u64 {
         let last = &self.last[usize::from(partition)];
         let (counter, step) = if last.load(Ordering::Relaxed) == 0 { (&self.alone, 2) } else { (last, STEP) };
         counter.fetch_add(step, Ordering::Relaxed) + step

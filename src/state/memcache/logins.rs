@@ -12,7 +12,7 @@ use subtle::ConstantTimeEq;
 
 /// The logins in effect.
 #[derive(Default)]
-pub struct Logins {
+pub(crate) struct Logins {
     own: RwLock<Lines>,
     /// At a gateway, those of the members. They apply unless it has a file itself.
     inherited: RwLock<Lines>,
@@ -26,12 +26,12 @@ struct Login {
 
 impl Logins {
     /// Whether clients must log in.
-    pub fn are_wanted(&self) -> bool {
+    pub(crate) fn are_wanted(&self) -> bool {
         self.own.read().0.is_some() || self.inherited.read().0.is_some()
     }
 
     /// Whether `user` is listed with this password.
-    pub fn know(&self, user: &[u8], password: &[u8]) -> bool {
+    pub(crate) fn know(&self, user: &[u8], password: &[u8]) -> bool {
         let digest = Sha256::digest(password);
         let is_given = |login: &Login| *login.user == *user && login.password.ct_eq(&digest).into();
         let (own, inherited) = (self.own.read(), self.inherited.read());
@@ -39,7 +39,7 @@ impl Logins {
     }
 
     /// Replaces the logins of this node's file.
-    pub fn replace(&self, lines: Lines) {
+    pub(crate) fn replace(&self, lines: Lines) {
         *self.own.write() = lines;
     }
 
@@ -55,11 +55,11 @@ impl Logins {
 
 /// The logins read from a file; `None` if clients need not log in.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Lines(Option<Vec<Login>>);
+pub(crate) struct Lines(Option<Vec<Login>>);
 
 impl Lines {
     /// Reads the file that the configuration names.
-    pub fn read(config: &Config) -> Result<Lines, Error> {
+    pub(crate) fn read(config: &Config) -> Result<Lines, Error> {
         let Some(path) = config.path(id::MEMCACHED_AUTH_FILE) else { return Ok(Lines(None)) };
         match acl_file::read(&path) {
             Err(source) => Err(Error::Read { path, source }),

@@ -19,7 +19,7 @@ const BACKLOG: usize = 256 * 1024;
 
 /// The events that can be watched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// Requests for items.
     Fetchers = 1,
     /// Attempts to store items.
@@ -34,12 +34,12 @@ pub enum Topic {
 
 /// A set of topics.
 #[derive(Clone, Copy, Default)]
-pub struct Topics(u8);
+pub(crate) struct Topics(u8);
 
 impl Topics {
     /// Parses the words of a request; `None` if one of them is not a topic. Without words, the only topic is
     /// [`Topic::Fetchers`].
-    pub fn parse<'w>(words: impl Iterator<Item = &'w [u8]>) -> Option<Topics> {
+    pub(crate) fn parse<'w>(words: impl Iterator<Item = &'w [u8]>) -> Option<Topics> {
         let mut topics = Topics(0);
         let mut is_named = false;
         for word in words {
@@ -69,7 +69,7 @@ struct Watcher {
 
 /// The connections that watch events.
 #[derive(Default)]
-pub struct Watchers {
+pub(crate) struct Watchers {
     list: RwLock<Vec<Watcher>>,
     /// The topics that any connection watches.
     wanted: AtomicU8,
@@ -82,34 +82,34 @@ pub struct Watchers {
 impl Watchers {
     /// Whether any connection watches this topic; costs one load.
     #[inline]
-    pub fn want(&self, topic: Topic) -> bool {
+    pub(crate) fn want(&self, topic: Topic) -> bool {
         self.wanted.load(Ordering::Relaxed) & topic as u8 != 0
     }
 
     /// The number of watching connections.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.list.read().len()
     }
 
     /// The number of lines published so far.
-    pub fn lines(&self) -> u64 {
+    pub(crate) fn lines(&self) -> u64 {
         self.lines.load(Ordering::Relaxed)
     }
 
     /// The number of lines that connections missed.
-    pub fn skipped(&self) -> u64 {
+    pub(crate) fn skipped(&self) -> u64 {
         self.skipped.load(Ordering::Relaxed)
     }
 
     /// Adds a connection.
-    pub fn add(&self, client: &Arc<ClientShared>, topics: Topics) {
+    pub(crate) fn add(&self, client: &Arc<ClientShared>, topics: Topics) {
         client.set_flag(client_flag::WATCHER, true);
         let watcher = Watcher { topics, client: Arc::clone(client), missed: AtomicU64::new(0) };
         self.change(|list| list.push(watcher));
     }
 
     /// Removes a connection, if it is watching.
-    pub fn remove(&self, client: &ClientShared) {
+    pub(crate) fn remove(&self, client: &ClientShared) {
         if client.has_flag(client_flag::WATCHER) {
             self.change(|list| list.retain(|watcher| watcher.client.id != client.id));
         }
@@ -152,7 +152,7 @@ impl Watchers {
 
     /// Reports that `client` requested an item, and the result.
     #[cold]
-    pub fn fetched(&self, client: &ClientShared, key: &[u8], found: Option<&Entry>) {
+    pub(crate) fn fetched(&self, client: &ClientShared, key: &[u8], found: Option<&Entry>) {
         let (status, class) = if found.is_some() { ("found", 1) } else { ("not_found", 0) };
         let (cfd, size) = (client.fd(), found.map_or(0, size));
         let more = format!("status={status} clsid={class} cfd={cfd} size={size}");
@@ -161,7 +161,7 @@ impl Watchers {
 
     /// Reports the result when `client` tried to store `size` bytes with the command `verb`.
     #[cold]
-    pub fn stored(
+    pub(crate) fn stored(
         &self,
         client: &ClientShared,
         key: &[u8],
@@ -177,7 +177,7 @@ impl Watchers {
 
     /// Reports that a client deleted an item with the command `verb`.
     #[cold]
-    pub fn deleted(&self, entry: &Entry, verb: &str) {
+    pub(crate) fn deleted(&self, entry: &Entry, verb: &str) {
         self.tell(
             Topic::Deletions,
             "deleted",
@@ -188,7 +188,7 @@ impl Watchers {
 
     /// Reports the eviction of an item; `idle_s` is the time since its last access, in seconds.
     #[cold]
-    pub fn evicted(&self, entry: &Entry, idle_s: u32, now_ms: i64) {
+    pub(crate) fn evicted(&self, entry: &Entry, idle_s: u32, now_ms: i64) {
         let fetched = if entry.is_marked(Mark::Fetched) { "yes" } else { "no" };
         let ttl_s = entry.expires_at().map_or(-1, |at_ms| (at_ms - now_ms).max(0) / 1000);
         let more = format!("fetch={fetched} ttl={ttl_s} la={idle_s} clsid=1 size={}", size(entry));
@@ -197,7 +197,7 @@ impl Watchers {
 
     /// Reports a new connection or, with a `reason`, a closed one.
     #[cold]
-    pub fn connection(&self, client: &ClientShared, reason: Option<&str>) {
+    pub(crate) fn connection(&self, client: &ClientShared, reason: Option<&str>) {
         let (host, port, transport) = match Address::split(&client.addr) {
             Some((host, port)) if !client.has_flag(client_flag::UNIX) => (host, port, "tcp"),
             _ => ("unix", 0, "local"),

@@ -40,24 +40,24 @@ const ITEM_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(crate) struct Audience {
     /// The notices for this node's own subscribers.
-    pub own: Arc<Outbox>,
+    pub(crate) own: Arc<Outbox>,
     /// What a member is to pass on for this node, if that [uses it](State::uses_uplink).
-    pub uplink: Arc<Outbox>,
+    pub(crate) uplink: Arc<Outbox>,
     pub(super) uplinks: Mutex<Uplinks>,
     /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
     pub(super) lacks_gateways: AtomicBool,
     /// At a gateway: the token of its listing or 0, and the last one that it has asked the leader to end.
-    pub token: AtomicU64,
+    pub(crate) token: AtomicU64,
     pub(super) withdrawn: AtomicU64,
     /// Grows when a gateway should have itself listed.
-    pub wishes: EventCount,
+    pub(crate) wishes: EventCount,
     /// The other members and the listed gateways, by the map of `version`. A gateway has the members, and only while it is listed.
     pub(super) neighbours: ReadMostly<Vec<Arc<Neighbour>>>,
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
     prefixes: Mutex<Vec<Vec<u8>>>,
     /// Grows whenever this node may have got [in touch](State::is_in_touch), or a [fence](Neighbour::send_fence) is answered.
-    pub contacts: EventCount,
+    pub(crate) contacts: EventCount,
     /// The last lease epoch in which this node has been in touch.
     pub(super) checked_epoch: AtomicU64,
     pub(super) order: Mutex<Sequencer>,

@@ -20,7 +20,7 @@ const NEVER: u64 = u64::MAX;
 
 /// Another member, or a listed gateway.
 pub(crate) struct Neighbour {
-    pub outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<Outbox>,
     pub(super) subscribers: RwLock<RemoteSubscribers>,
     /// The number of the last item about this node's subscriptions.
     pub(super) interest: AtomicU64,
@@ -33,7 +33,7 @@ pub(crate) struct Neighbour {
     /// The links with it, by [`Opener`]. A node that is down has only those that it has opened.
     links: Mutex<[Option<Sender>; 2]>,
     /// Counts the changes of `links`.
-    pub linked: EventCount,
+    pub(crate) linked: EventCount,
     /// Locked while its items are taken in, which may come by two links at once.
     inbox: Mutex<Inbox>,
     /// Tracks the keys that its clients have read here; made for the first of them.

@@ -22,7 +22,7 @@ pub(super) const FENCE: u64 = 1 << 63;
 
 /// A published message, or a keyspace event on one of its channels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub(crate) struct Message {
     pub(crate) kind: Kind,
     #[serde(with = "serde_bytes")]
     pub(crate) channel: Vec<u8>,
@@ -55,35 +55,35 @@ impl Message {
 /// A connection at any node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Publisher {
-    pub node: NodeId,
-    pub client: u64,
+    pub(crate) node: NodeId,
+    pub(crate) client: u64,
     /// Tells the processes of its node apart, whose clients have the same ids. Each receiver [counts them](super::outbox::Outbox::generation_of).
     #[serde(skip)]
-    pub generation: u32,
+    pub(crate) generation: u32,
 }
 
 /// The messages that one request has caused in one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Notice {
     /// The partition and the entry that record it, if any. Such a notice is sent again after a failover.
-    pub entry: Option<(u8, EntryId)>,
+    pub(crate) entry: Option<(u8, EntryId)>,
     /// `None` for expiry and eviction.
-    pub publisher: Option<Publisher>,
+    pub(crate) publisher: Option<Publisher>,
     /// If it has to wait for a [`Item::Release`]: the number by which that names it.
-    pub hold: Option<u64>,
+    pub(crate) hold: Option<u64>,
     /// The fingerprints of its keys, each once. Notices with a common key keep their order.
-    pub keys: Vec<u64>,
-    pub messages: Vec<Message>,
+    pub(crate) keys: Vec<u64>,
+    pub(crate) messages: Vec<Message>,
     /// Set if its transaction has published a message, which has its turn in all its partitions.
-    pub parts: Option<Box<Parts>>,
+    pub(crate) parts: Option<Box<Parts>>,
 }
 
 /// The notices of one distributed transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Parts {
-    pub count: usize,
+    pub(crate) count: usize,
     /// The nodes that get all of them, or [`gateways::ALL`] for any with subscribers. Others get only those with events.
-    pub nodes: Vec<NodeId>,
+    pub(crate) nodes: Vec<NodeId>,
 }
 
 impl Parts {
@@ -97,34 +97,34 @@ impl Parts {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReleasedRequest {
     /// The [holds](Notice::hold) of its notices.
-    pub holds: Vec<u64>,
+    pub(crate) holds: Vec<u64>,
     /// If it is split or distributed: the fingerprints of its keys, in the order in which it has used them.
-    pub keys: Vec<u64>,
+    pub(crate) keys: Vec<u64>,
     /// Its messages, if no partition has them.
-    pub messages: Vec<Message>,
+    pub(crate) messages: Vec<Message>,
 }
 
 /// An [`Item::Release`] from the uplink of another node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Relayed {
     /// That node, its process, and the number of the item in its uplink.
-    pub node: NodeId,
-    pub process: u64,
-    pub number: u64,
-    pub client: u64,
-    pub steps: Vec<ReleasedRequest>,
+    pub(crate) node: NodeId,
+    pub(crate) process: u64,
+    pub(crate) number: u64,
+    pub(crate) client: u64,
+    pub(crate) steps: Vec<ReleasedRequest>,
 }
 
 /// A change of a key, for caching clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Change {
     #[serde(with = "serde_bytes")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// The connection of the receiver that has made it, or 0.
-    pub by: u64,
+    pub(crate) by: u64,
     /// `None` if it may concern any database. This travels behind the items ([`encode_items`]).
     #[serde(skip)]
-    pub db: Option<usize>,
+    pub(crate) db: Option<usize>,
 }
 
 /// What one node tells another, in order.
@@ -245,8 +245,8 @@ pub(crate) fn bytes_of(messages: &[Message]) -> usize {
 
 /// An item on its way to any number of nodes.
 pub(crate) struct Parcel {
-    pub item: Item,
-    pub bytes: usize,
+    pub(crate) item: Item,
+    pub(crate) bytes: usize,
     /// The event of an eviction must not cause the next one.
     _aside: Mutex<Aside>,
 }

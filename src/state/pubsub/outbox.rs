@@ -30,7 +30,7 @@ const MAX_KEPT_ITEMS: usize = 256;
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// The node; 0 for this one, whose notices wait for their replicas as all others do. [`gateways::ALL`] for the uplink.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The node's process; 0 if it is unknown.
     pub(super) process: AtomicU64,
     /// The one before it, or 0, and how often the process has changed.
@@ -68,9 +68,9 @@ impl Queue {
 
 /// Items that are due, with their numbers.
 pub(crate) struct Batch {
-    pub items: Vec<(u64, Arc<Parcel>)>,
+    pub(crate) items: Vec<(u64, Arc<Parcel>)>,
     /// The number to acknowledge once they have arrived.
-    pub last: u64,
+    pub(crate) last: u64,
 }
 
 impl Outbox {

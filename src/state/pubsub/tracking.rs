@@ -26,7 +26,7 @@ mod tests;
 mod tracker;
 
 pub(crate) use readers::ReaderTable;
-pub use tracker::Tracker;
+pub(crate) use tracker::Tracker;
 pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
@@ -44,7 +44,7 @@ use sweep::Sweep;
 
 /// Which reads are tracked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// All reads.
     #[default]
     All,
@@ -60,17 +60,17 @@ pub enum Mode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Author {
     /// The node that the client is connected to; 0 for this one.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The client's connection there; 0 if no client changed the key.
-    pub client: u64,
+    pub(crate) client: u64,
 }
 
 /// The author of changes that no client made, such as expiry and eviction.
-pub const NOBODY: Author = Author { node: 0, client: 0 };
+pub(crate) const NOBODY: Author = Author { node: 0, client: 0 };
 
 /// A reader of keys: a connection of this node, or the connections of another node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Reader {
+pub(crate) enum Reader {
     /// A connection, by its id.
     Client(u64),
     /// Another node, and the database in which it has read, if that is known.
@@ -120,7 +120,7 @@ pub struct Tracking {
 impl Tracking {
     /// Whether there are any trackers, or keys left over from earlier ones.
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.on.load(Ordering::Relaxed) > 0 || self.keys.load(Ordering::Relaxed) > 0
     }
 
@@ -129,12 +129,12 @@ impl Tracking {
     }
 
     /// The number of connections with tracking on.
-    pub fn clients(&self) -> usize {
+    pub(crate) fn clients(&self) -> usize {
         self.all.read().trackers().filter(|tracker| tracker.client().is_some()).count()
     }
 
     /// The number of tracked keys.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.keys.load(Ordering::Relaxed)
     }
 
@@ -144,7 +144,7 @@ impl Tracking {
     }
 
     /// The number of prefixes that connections listen to.
-    pub fn prefixes(&self) -> usize {
+    pub(crate) fn prefixes(&self) -> usize {
         let all = self.all.read();
         all.trackers()
             .filter(|tracker| tracker.client().is_some())
@@ -153,7 +153,7 @@ impl Tracking {
     }
 
     /// The prefixes that connections of this node listen to.
-    pub fn own_prefixes(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn own_prefixes(&self) -> Vec<Vec<u8>> {
         if self.broadcasting.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
@@ -168,7 +168,7 @@ impl Tracking {
     }
 
     /// The tracker of the connection `id`.
-    pub fn of(&self, id: u64) -> Option<Arc<Tracker>> {
+    pub(crate) fn of(&self, id: u64) -> Option<Arc<Tracker>> {
         if !self.is_active() {
             return None;
         }
@@ -177,7 +177,7 @@ impl Tracking {
     }
 
     /// Starts a tracker, replacing the reader's previous one of the same kind.
-    pub fn start(&self, tracker: &Arc<Tracker>) {
+    pub(crate) fn start(&self, tracker: &Arc<Tracker>) {
         let broadcasts = tracker.mode == Mode::Broadcast;
         let before = self.all.write().insert(tracker);
         if let Some(before) = before {
@@ -188,7 +188,7 @@ impl Tracking {
     }
 
     /// Stops a tracker, unless another has replaced it.
-    pub fn stop(&self, tracker: &Arc<Tracker>) {
+    pub(crate) fn stop(&self, tracker: &Arc<Tracker>) {
         if !self.all.write().remove(tracker) {
             return;
         }
@@ -218,7 +218,7 @@ impl Tracking {
     }
 
     /// Records that `reader` has read `key`.
-    pub fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
+    pub(crate) fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
         let memory = Account::of(partition.tracked.growth());
         if memory.is_none() {
             self.forget_all(partition);
@@ -227,7 +227,7 @@ impl Tracking {
     }
 
     /// Notifies the clients that cache `key` that `by` changed it in `db`.
-    pub fn changed(&self, partition: &mut Partition, db: usize, key: &[u8], by: Author) {
+    pub(crate) fn changed(&self, partition: &mut Partition, db: usize, key: &[u8], by: Author) {
         self.tell_readers(partition, Some(db), key, by);
         if self.broadcasting.load(Ordering::Relaxed) > 0 {
             self.note_broadcast(Some(db), key, by, Some(partition));
@@ -235,7 +235,7 @@ impl Tracking {
     }
 
     /// Notifies all readers of `key`, and forgets them.
-    pub fn forget(&self, partition: &mut Partition, key: &[u8], by: Author) {
+    pub(crate) fn forget(&self, partition: &mut Partition, key: &[u8], by: Author) {
         self.tell_readers(partition, None, key, by);
     }
 
@@ -284,7 +284,7 @@ impl Tracking {
     }
 
     /// Tells all readers of a partition's keys that these may have changed: this node would no longer know.
-    pub fn forget_all(&self, partition: &mut Partition) {
+    pub(crate) fn forget_all(&self, partition: &mut Partition) {
         // Each search for keys passes the buckets that are already empty.
         const BATCH: usize = 64;
         loop {
@@ -305,7 +305,7 @@ impl Tracking {
     }
 
     /// Tells this node's broadcast trackers that keys may have changed unnoticed on another node.
-    pub fn missed(&self) {
+    pub(crate) fn missed(&self) {
         let all = self.all.read();
         all.trackers().filter(|tracker| tracker.mode == Mode::Broadcast).for_each(|t| t.tell(None));
     }
@@ -349,7 +349,7 @@ impl Tracking {
 
     /// Sends pending invalidations to broadcast trackers, once a command is done.
     #[inline]
-    pub fn settle(&self) {
+    pub(crate) fn settle(&self) {
         if self.has_pending.load(Ordering::Acquire) {
             self.send_pending();
         }
@@ -371,7 +371,7 @@ impl Tracking {
     }
 
     /// Tells all connections that all keys are gone; every node does this.
-    pub fn flushed(&self) {
+    pub(crate) fn flushed(&self) {
         for tracker in self.all.read().trackers() {
             tracker.tell(None);
         }
@@ -391,13 +391,13 @@ impl Tracking {
 
     /// Whether more than `most` keys are tracked.
     #[inline]
-    pub fn is_over(&self, most: usize) -> bool {
+    pub(crate) fn is_over(&self, most: usize) -> bool {
         most > 0 && self.keys.load(Ordering::Relaxed) > most
     }
 
     /// Forgets keys, and notifies their readers, until `most` are left. `enter` enters a partition; the
     /// caller must not hold one.
-    pub fn shrink(&self, most: usize, mut enter: impl FnMut(u8, &mut dyn FnMut(&mut Partition))) {
+    pub(crate) fn shrink(&self, most: usize, mut enter: impl FnMut(u8, &mut dyn FnMut(&mut Partition))) {
         let start = fastrand::usize(..PARTITIONS);
         for step in 0..PARTITIONS {
             enter(((start + step) % PARTITIONS) as u8, &mut |partition| {

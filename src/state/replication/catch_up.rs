@@ -17,7 +17,8 @@ mod sending;
 mod survey;
 mod transfer;
 
-pub use messages::{Answer, Cause, Query};
+pub(crate) use messages::Cause;
+pub use messages::{Answer, Query};
 pub use receiving::answer;
 pub(crate) use receiving::{Attempt, Incoming};
 pub(crate) use sending::PART_BYTES;
@@ -148,7 +149,7 @@ impl CatchUp {
 impl Replication {
     /// Attaches a replica that has to catch up. `version` is that of the current map. For `begun`, see
     /// [`Replication::attach`].
-    pub fn attach_to_catch_up(
+    pub(crate) fn attach_to_catch_up(
         &mut self,
         partition: u8,
         stream: Arc<ReplicationStream>,

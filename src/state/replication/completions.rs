@@ -46,16 +46,16 @@ pub struct Attempt {
     pub before: u8,
     /// Whether later requests of its pipeline follow it. It is then recorded even if it changes nothing, because a
     /// retry would run after them.
-    pub is_followed: bool,
+    pub(crate) is_followed: bool,
 }
 
 /// When a request was first sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Began {
     /// The version of the sender's map at that time; `None` if the request is foreign.
-    pub version: Option<u64>,
+    pub(crate) version: Option<u64>,
     /// How long ago, in ns.
-    pub age_ns: u64,
+    pub(crate) age_ns: u64,
 }
 
 /// What is known of a request that is sent again.
@@ -195,7 +195,7 @@ impl Completions {
     }
 
     /// Notes that the copy gets all entries that are written under the map of `version`, and from then on.
-    pub fn count_from(&mut self, version: u64) {
+    pub(crate) fn count_from(&mut self, version: u64) {
         self.complete_since.get_or_insert(version);
     }
 
@@ -291,7 +291,7 @@ impl Completions {
 
     /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
     /// [late](Completions::is_late).
-    pub fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
+    pub(crate) fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
         self.reject_earlier_attempts(attempt, now_ns);
         if let Some(answer) = self.quoted.get(&attempt.request) {
             return Found::Answer(answer.join());
@@ -323,7 +323,7 @@ impl Completions {
 
     /// Whether `attempt` must not run, because a later attempt has overtaken it or its sender no longer waits.
     #[inline]
-    pub fn is_late(&self, attempt: Attempt) -> bool {
+    pub(crate) fn is_late(&self, attempt: Attempt) -> bool {
         if attempt.request == 0 {
             return false;
         }

@@ -17,7 +17,7 @@ pub(crate) mod staged;
 mod tests;
 
 pub(crate) use decode::{Attach, Effect, Effects, Put, first_completion};
-pub use decode::{Reader, first_key};
+pub(crate) use decode::{Reader, first_key};
 
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Record, StoredChange, TransactionId, encoded_len};
@@ -30,31 +30,31 @@ use serde::Serialize;
 /// The kinds of effects, stored in their first byte. Those from 32 on are in `staged.rs`.
 pub mod kind {
     /// Run a command.
-    pub const COMMAND: u8 = 0;
+    pub(crate) const COMMAND: u8 = 0;
     /// Set a string in its usual encoding.
-    pub const PUT_TEXT: u8 = 1;
+    pub(crate) const PUT_TEXT: u8 = 1;
     /// Set a string that is `raw` whatever its length.
-    pub const PUT_RAW: u8 = 2;
+    pub(crate) const PUT_RAW: u8 = 2;
     /// Set any other value.
-    pub const PUT_OBJECT: u8 = 3;
+    pub(crate) const PUT_OBJECT: u8 = 3;
     /// Remove a key.
-    pub const REMOVE: u8 = 4;
+    pub(crate) const REMOVE: u8 = 4;
     /// Clear a database.
     pub const CLEAR: u8 = 5;
     /// Swap two databases.
-    pub const SWAP: u8 = 6;
+    pub(crate) const SWAP: u8 = 6;
     /// Store the prepared change of a distributed transaction.
-    pub const PREPARE: u8 = 7;
+    pub(crate) const PREPARE: u8 = 7;
     /// Apply a prepared change, or drop it.
-    pub const FINISH: u8 = 8;
+    pub(crate) const FINISH: u8 = 8;
     /// Record that a distributed transaction is committed.
-    pub const DECIDE: u8 = 9;
+    pub(crate) const DECIDE: u8 = 9;
     /// Forget a decision that all participants know.
-    pub const FORGET: u8 = 10;
+    pub(crate) const FORGET: u8 = 10;
     /// Remove expired fields of a hash.
-    pub const EXPIRE_FIELDS: u8 = 11;
+    pub(crate) const EXPIRE_FIELDS: u8 = 11;
     /// Record that the entry answers a request.
-    pub const COMPLETE: u8 = 12;
+    pub(crate) const COMPLETE: u8 = 12;
     /// Name the partitions that prepare the same transaction, which has no decision.
     pub(super) const PARTNERS: u8 = 14;
     /// Give the change that has just been prepared its locks, and say what commits it.
@@ -97,7 +97,7 @@ use kind::{
 const LATER_EFFECTS_BYTES: usize = 1024;
 
 /// Writes the effect of a command that ran at `now_ms` on database `db`.
-pub fn write_command<'a>(
+pub(crate) fn write_command<'a>(
     out: &mut Vec<u8>,
     db: usize,
     now_ms: i64,
@@ -111,7 +111,7 @@ pub fn write_command<'a>(
 }
 
 /// Writes the effect that sets an entry.
-pub fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
+pub(crate) fn write_put(out: &mut Vec<u8>, db: usize, entry: &Entry) {
     write_put_by(out, db, entry, |out| match entry.value() {
         ValueRef::Inline(text) => bytes(out, text),
         ValueRef::Shared(text) => bytes(out, text),
@@ -199,14 +199,14 @@ pub(crate) fn write_attach(out: &mut Vec<u8>, db: usize, entry: &Entry) {
 }
 
 /// Writes the effect that removes `key`.
-pub fn write_remove(out: &mut Vec<u8>, db: usize, key: &[u8]) {
+pub(crate) fn write_remove(out: &mut Vec<u8>, db: usize, key: &[u8]) {
     out.push(REMOVE);
     number(out, db as u64);
     bytes(out, key);
 }
 
 /// Writes the effect that removes the `count` fields of `key` that expired first, as of `now_ms`.
-pub fn write_expire_fields(out: &mut Vec<u8>, db: usize, key: &[u8], now_ms: i64, count: usize) {
+pub(crate) fn write_expire_fields(out: &mut Vec<u8>, db: usize, key: &[u8], now_ms: i64, count: usize) {
     out.push(EXPIRE_FIELDS);
     number(out, db as u64);
     bytes(out, key);
@@ -243,13 +243,13 @@ pub(crate) fn write_remains(out: &mut Vec<u8>, db: usize, remains: &Entry) {
 }
 
 /// Writes the effect that clears the partition's part of database `db`.
-pub fn write_clear(out: &mut Vec<u8>, db: usize) {
+pub(crate) fn write_clear(out: &mut Vec<u8>, db: usize) {
     out.push(CLEAR);
     number(out, db as u64);
 }
 
 /// Writes the effect that swaps two databases.
-pub fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
+pub(crate) fn write_swap(out: &mut Vec<u8>, a: usize, b: usize) {
     out.push(SWAP);
     number(out, a as u64);
     number(out, b as u64);
@@ -313,27 +313,27 @@ pub(crate) fn write_filed(out: &mut Vec<u8>, stamp: u64) {
 }
 
 /// Writes the effect that applies a prepared change, or drops it.
-pub fn write_finish(out: &mut Vec<u8>, id: TransactionId, commit: bool) {
+pub(crate) fn write_finish(out: &mut Vec<u8>, id: TransactionId, commit: bool) {
     out.push(FINISH);
     transaction(out, id);
     out.push(commit.into());
 }
 
 /// Writes the effect that records a committed transaction, with its prepared partitions.
-pub fn write_decide(out: &mut Vec<u8>, id: TransactionId, prepared: &[u8]) {
+pub(crate) fn write_decide(out: &mut Vec<u8>, id: TransactionId, prepared: &[u8]) {
     out.push(DECIDE);
     transaction(out, id);
     bytes(out, prepared);
 }
 
 /// Writes the effect that forgets a decision known to all partitions.
-pub fn write_forget(out: &mut Vec<u8>, id: TransactionId) {
+pub(crate) fn write_forget(out: &mut Vec<u8>, id: TransactionId) {
     out.push(FORGET);
     transaction(out, id);
 }
 
 /// Writes the effect that records the `answer` to a request; `None` if it is not kept.
-pub fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
+pub(crate) fn write_complete(out: &mut Vec<u8>, request: u64, answer: Option<&[u8]>) {
     out.push(COMPLETE);
     out.extend_from_slice(&request.to_le_bytes());
     out.push(answer.is_some().into());

@@ -85,7 +85,7 @@ impl Hints {
     }
 
     /// Keeps entries that this node sent as a primary, each with its partition.
-    pub fn add(&self, (from, stream): (NodeId, u64), entries: Vec<(u8, LogEntry)>, now_ns: u64) {
+    pub(crate) fn add(&self, (from, stream): (NodeId, u64), entries: Vec<(u8, LogEntry)>, now_ns: u64) {
         self.0.lock().add((from, stream, 0), entries, now_ns);
     }
 
@@ -99,7 +99,7 @@ impl Hints {
     }
 
     /// Drops the periods that have had no new entry for so long that no successor can need them.
-    pub fn expire(&self, now_ns: u64) {
+    pub(crate) fn expire(&self, now_ns: u64) {
         self.0.lock().periods.retain(|_, kept| now_ns.saturating_sub(kept.last_added_ns) < RETENTION_NS);
     }
 
@@ -110,7 +110,7 @@ impl Hints {
 
     /// The entries of a partition that follow `last` without a gap, for its primary of `epoch`. Only those of the same
     /// epoch count: see [`begin_to_serve`](super::Replication::begin_to_serve).
-    pub fn recall(&self, partition: u8, epoch: u64, last: EntryId) -> Vec<LogEntry> {
+    pub(crate) fn recall(&self, partition: u8, epoch: u64, last: EntryId) -> Vec<LogEntry> {
         let mut inner = self.0.lock();
         let min_epoch = inner.min_epochs.entry(partition).or_default();
         *min_epoch = epoch.max(*min_epoch);

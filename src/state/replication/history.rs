@@ -24,7 +24,7 @@ const HEAD_BYTES: usize = 8 + 2 + 2;
 
 /// The entries `first..=last` of one epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
+pub(crate) struct Span {
     epoch: u64,
     first: u64,
     last: u64,
@@ -247,7 +247,7 @@ impl Replication {
     }
 
     /// Makes this a complete copy that ends with the entry `last`, and knows nothing of earlier ones.
-    pub fn begin_at(&mut self, last: EntryId) {
+    pub(crate) fn begin_at(&mut self, last: EntryId) {
         self.made_in = last.epoch;
         self.sequence = last.sequence;
         self.is_whole = true;

@@ -20,12 +20,12 @@ const LANE_SLACK: u64 = 256;
 #[repr(C)]
 pub struct ReplicaLink {
     /// The stream to the replica's node.
-    pub stream: Arc<ReplicationStream>,
+    pub(crate) stream: Arc<ReplicationStream>,
     /// Whether replies wait for this replica.
-    pub in_sync: bool,
+    pub(crate) in_sync: bool,
     /// How many copies had been given up when this one was started: see
     /// [`Period`](crate::cluster::metadata::Period).
-    pub begun: u64,
+    pub(crate) begun: u64,
     /// The lane of the stream that the partition is in. All positions are in that lane.
     lane: usize,
     /// The position of this partition's last record.
@@ -117,19 +117,19 @@ impl ReplicaLink {
 
     /// Makes replies wait for this replica. Hint holders have nothing of its catch-up, so they stand in for it only once
     /// it has acknowledged that.
-    pub fn count_in_sync(&mut self) {
+    pub(crate) fn count_in_sync(&mut self) {
         if !std::mem::replace(&mut self.in_sync, true) {
             self.lane().require(self.last);
         }
     }
 
     /// Whether the replica is fully synced, has that on its disk, and has acknowledged every record.
-    pub fn has_caught_up(&self) -> bool {
+    pub(crate) fn has_caught_up(&self) -> bool {
         self.catch_up.is_none() && self.lane().has(self.last) && self.lane().has_stored(self.sync_end)
     }
 
     /// Whether the replica is catching up. It gets no entries meanwhile.
-    pub fn is_syncing(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.catch_up.is_some()
     }
 }

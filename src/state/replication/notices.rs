@@ -42,8 +42,8 @@ pub(super) struct Notices {
 /// A notice whose command has not ended.
 #[derive(Default)]
 pub(crate) struct Draft {
-    pub notice: Notice,
-    pub targets: Targets,
+    pub(crate) notice: Notice,
+    pub(crate) targets: Targets,
 }
 
 /// A recorded notice that may not have arrived.

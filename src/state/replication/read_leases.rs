@@ -59,7 +59,7 @@ pub struct Grant {
     pub(crate) partitions: PartitionSet,
     /// For the partitions with dirty keys or no lease: the last entry when the pledge was made. That entry is
     /// committed, and the replica has it.
-    pub committed: Vec<(u8, EntryId)>,
+    pub(crate) committed: Vec<(u8, EntryId)>,
 }
 
 /// The node-wide state of read leases. The leases themselves are kept in their partitions.

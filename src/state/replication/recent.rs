@@ -14,9 +14,9 @@ const MAX_BYTES: usize = 32 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryId {
     /// The epoch of the primary that wrote it.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The entry's number within its partition.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
 }
 
 impl From<EntryId> for (u64, u64) {
@@ -31,12 +31,12 @@ pub struct LogEntry {
     /// Identifies the entry.
     pub id: EntryId,
     /// The entry's effects.
-    pub effects: Vec<u8>,
+    pub(crate) effects: Vec<u8>,
 }
 
 /// The latest consecutive entries of one partition.
 #[derive(Default)]
-pub struct Recent {
+pub(crate) struct Recent {
     /// The entry before the first one.
     before: EntryId,
     entries: VecDeque<LogEntry>,
@@ -50,7 +50,7 @@ impl Recent {
     }
 
     /// Adds the entry that was applied after `before`.
-    pub fn push(&mut self, before: EntryId, entry: LogEntry) {
+    pub(crate) fn push(&mut self, before: EntryId, entry: LogEntry) {
         if self.last() != before {
             *self = Recent { before, ..Recent::default() };
         }
@@ -65,7 +65,7 @@ impl Recent {
     }
 
     /// Removes all entries.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if !self.entries.is_empty() {
             *self = Recent::default();
         }
@@ -73,7 +73,7 @@ impl Recent {
 
     /// The entries that a copy ending at `from` lacks compared with one ending at `to`; `None` if they are
     /// not known.
-    pub fn between(&self, from: EntryId, to: EntryId) -> Option<impl Iterator<Item = &LogEntry>> {
+    pub(crate) fn between(&self, from: EntryId, to: EntryId) -> Option<impl Iterator<Item = &LogEntry>> {
         let skipped = if from == self.before {
             0
         } else {

@@ -13,7 +13,7 @@ pub struct Head {
     /// The number of the entry; in a catch-up, that of the partition's last entry.
     pub sequence: u64,
     /// The number of the stream that carries the record.
-    pub stream: u64,
+    pub(crate) stream: u64,
     /// In a catch-up: the version of the map under which the sync began. In an entry that an earlier primary wrote:
     /// that primary's epoch. Otherwise 0.
     pub origin: u64,
@@ -93,7 +93,7 @@ impl Record {
 
 /// The entries among `records` that hint holders can keep, each with its partition. Entries that refer to staged values
 /// are left out.
-pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
+pub(crate) fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
     std::iter::from_fn(move || Record::read(&mut records)).filter_map(|(record, effects)| match record {
         Record::Entry(Head { partition, epoch, sequence, .. }) if !staged::refers(effects) => {
             Some((partition, LogEntry { id: EntryId { epoch, sequence }, effects: effects.to_vec() }))
@@ -103,7 +103,7 @@ pub fn entries(mut records: &[u8]) -> impl Iterator<Item = (u8, LogEntry)> {
 }
 
 /// Appends to `out`, still encoded, the `records` that [`entries`] would return.
-pub fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn append_entries(mut records: &[u8], out: &mut Vec<u8>) {
     loop {
         let before = records;
         match Record::read(&mut records) {

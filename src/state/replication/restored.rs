@@ -18,7 +18,7 @@ const VERSION: u8 = 1;
 
 /// Where a node's data came from when it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub(crate) enum Source {
     /// The append-only log, which follows partitions as they come and go.
     Log,
     /// A snapshot, which lacks the partitions that came later.

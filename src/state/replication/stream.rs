@@ -156,7 +156,8 @@ impl Queue {
 
 impl ReplicationStream {
     /// An empty stream with one lane.
-    pub fn new(node: NodeId, number: u64) -> Arc<ReplicationStream> {
+    #[cfg(test)]
+    pub(crate) fn new(node: NodeId, number: u64) -> Arc<ReplicationStream> {
         ReplicationStream::for_workers(node, number, 0, 1)
     }
 
@@ -206,7 +207,7 @@ impl ReplicationStream {
     }
 
     /// All lanes of this stream.
-    pub fn lanes(self: &Arc<Self>) -> impl Iterator<Item = &Arc<ReplicationStream>> {
+    pub(crate) fn lanes(self: &Arc<Self>) -> impl Iterator<Item = &Arc<ReplicationStream>> {
         std::iter::once(self).chain(&self.other_lanes)
     }
 
@@ -274,7 +275,7 @@ impl ReplicationStream {
     }
 
     /// Appends a record and returns its position.
-    pub fn append(&self, record: &Record, effects: &[u8]) -> u64 {
+    pub(crate) fn append(&self, record: &Record, effects: &[u8]) -> u64 {
         self.append_with(Haste::Now, record, effects)
     }
 
@@ -324,7 +325,7 @@ impl ReplicationStream {
     }
 
     /// The unacknowledged frame that follows `position`; ready once that is due. One task at a time may wait.
-    pub fn poll_frame(&self, position: u64, task: &mut Context<'_>) -> Poll<StreamFrame> {
+    pub(crate) fn poll_frame(&self, position: u64, task: &mut Context<'_>) -> Poll<StreamFrame> {
         self.sender.register(task.waker());
         if !self.is_due_after(position) {
             return Poll::Pending;
@@ -338,7 +339,7 @@ impl ReplicationStream {
     }
 
     /// The entries of `partition` that have not been acknowledged.
-    pub fn unacked(&self, partition: u8) -> Vec<(u8, LogEntry)> {
+    pub(crate) fn unacked(&self, partition: u8) -> Vec<(u8, LogEntry)> {
         let mut queue = self.queue.lock();
         queue.cut_frames();
         let all = queue.frames.iter().flat_map(|frame| entries(&frame.records));
@@ -358,18 +359,18 @@ impl ReplicationStream {
     }
 
     /// The number of unacknowledged bytes.
-    pub fn unacked_bytes(&self) -> usize {
+    pub(crate) fn unacked_bytes(&self) -> usize {
         let queue = self.queue.lock();
         queue.bytes.len() + queue.frames.iter().map(|frame| frame.records.len()).sum::<usize>()
     }
 
     /// The number of bytes that are in no frame yet.
-    pub fn unsent_bytes(&self) -> usize {
+    pub(crate) fn unsent_bytes(&self) -> usize {
         self.queue.lock().bytes.len()
     }
 
     /// The position of the last record.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
 
@@ -380,7 +381,7 @@ impl ReplicationStream {
 
     /// The size of the next unacknowledged large record plus that of the arguments being staged, in bytes. The timeout
     /// for acknowledgements grows with it.
-    pub fn awaited_bytes(&self) -> usize {
+    pub(crate) fn awaited_bytes(&self) -> usize {
         let mut queue = self.queue.lock();
         while queue.large.pop_front_if(|(position, _)| self.has(*position)).is_some() {}
         queue.large.front().map_or(0, |(_, bytes)| *bytes) + queue.staging_bytes
@@ -402,13 +403,13 @@ impl ReplicationStream {
     }
 
     /// The number of unacknowledged records.
-    pub fn behind(&self) -> u64 {
+    pub(crate) fn behind(&self) -> u64 {
         self.end().saturating_sub(self.acked())
     }
 
     /// Whether the record at `position` has been acknowledged.
     #[inline]
-    pub fn has(&self, position: u64) -> bool {
+    pub(crate) fn has(&self, position: u64) -> bool {
         self.acked.load(Ordering::Acquire) >= position
     }
 
@@ -492,7 +493,7 @@ impl ReplicationStream {
 
     /// Whether the record at `position` outlives this node: the replica has applied it, or enough hint holders have it.
     #[inline]
-    pub fn is_safe(&self, position: u64) -> bool {
+    pub(crate) fn is_safe(&self, position: u64) -> bool {
         self.has(position) || (self.kept() >= position && self.has_required())
     }
 
@@ -503,17 +504,17 @@ impl ReplicationStream {
     }
 
     /// Whether the replica has applied everything that hint holders kept for it, under this primary or an earlier one.
-    pub fn has_all_kept(&self) -> bool {
+    pub(crate) fn has_all_kept(&self) -> bool {
         self.has(self.kept()) && self.has_required()
     }
 
     /// The position up to which enough hint holders have all entries.
-    pub fn kept(&self) -> u64 {
+    pub(crate) fn kept(&self) -> u64 {
         self.kept.load(Ordering::Acquire)
     }
 
     /// Records that enough hint holders have all entries up to `position`.
-    pub fn keep(&self, position: u64) {
+    pub(crate) fn keep(&self, position: u64) {
         self.kept.fetch_max(position, Ordering::AcqRel);
         self.wake(|at| at <= position);
     }
@@ -530,7 +531,7 @@ impl ReplicationStream {
     }
 
     /// Ends all waits for this node: the control plane no longer counts it as in sync.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         self.ack(u64::MAX);
         self.sender.wake();
         self.other_lanes.iter().for_each(|lane| lane.release());
@@ -538,7 +539,7 @@ impl ReplicationStream {
 
     /// Marks the stream, with all its lanes, as lost: this node is no longer primary, and cannot know whether unacknowledged
     /// records will arrive.
-    pub fn lose(&self) {
+    pub(crate) fn lose(&self) {
         self.lost.store(true, Ordering::Release);
         self.wake(|_| true);
         self.sender.wake();
@@ -556,7 +557,7 @@ impl ReplicationStream {
     }
 
     /// Whether the stream is lost: see [`ReplicationStream::lose`].
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Acquire)
     }
 

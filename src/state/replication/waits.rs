@@ -30,7 +30,7 @@ struct RareWaits {
 impl Waits {
     /// Whether there is nothing to wait for.
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.replicas.is_empty() && self.log.is_none() && self.rare.is_none()
     }
 
@@ -126,7 +126,7 @@ impl Waits {
     }
 
     /// Adds everything that `other` waits for.
-    pub fn append(&mut self, other: Waits) {
+    pub(crate) fn append(&mut self, other: Waits) {
         if let Some(rare) = other.rare {
             self.add_arrivals(&rare.arrivals);
             for receipt in rare.receipts.0 {
@@ -142,7 +142,7 @@ impl Waits {
     }
 
     /// Ready once everything is acknowledged; yields false if that can no longer be known.
-    pub fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
         // The log is polled first, so that the disk syncs while the replicas work.
         if let Some((handle, goal)) = &self.log {
             match handle.log().poll(*goal, task) {

@@ -8,19 +8,19 @@ use std::collections::VecDeque;
 
 /// A command in the log.
 #[derive(Clone, Debug)]
-pub struct Logged {
+pub(crate) struct Logged {
     /// Unique in its log, and increasing.
-    pub id: u64,
+    pub(crate) id: u64,
     /// Unix time in seconds.
-    pub at: i64,
+    pub(crate) at: i64,
     /// Why it was logged: its duration in us or its size in bytes.
-    pub cost: u64,
+    pub(crate) cost: u64,
     /// Its arguments, truncated.
-    pub args: Vec<Vec<u8>>,
+    pub(crate) args: Vec<Vec<u8>>,
     /// The client's address.
-    pub addr: String,
+    pub(crate) addr: String,
     /// The client's name.
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
 }
 
 impl Logged {
@@ -30,13 +30,13 @@ impl Logged {
 
 /// A log of limited length, latest entry first.
 #[derive(Default)]
-pub struct CommandLog {
+pub(crate) struct CommandLog {
     entries: Mutex<(VecDeque<Logged>, u64)>,
 }
 
 impl CommandLog {
     /// Adds an entry, assigns its id, and drops the oldest entries beyond `max`.
-    pub fn add(&self, mut entry: Logged, max: usize) {
+    pub(crate) fn add(&self, mut entry: Logged, max: usize) {
         if max == 0 {
             return self.reset();
         }
@@ -54,7 +54,8 @@ impl CommandLog {
     }
 
     /// The latest `count` entries.
-    pub fn latest(&self, count: usize) -> Vec<Logged> {
+    #[cfg(test)]
+    pub(crate) fn latest(&self, count: usize) -> Vec<Logged> {
         self.entries.lock().0.iter().take(count).cloned().collect()
     }
 
@@ -64,23 +65,24 @@ impl CommandLog {
     }
 
     /// The number of entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.lock().0.len()
     }
 
     /// Whether the log is empty.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Removes all entries.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.entries.lock().0.clear();
     }
 }
 
 /// Truncates arguments for a log; `hidden` says which are secrets.
-pub fn shorten(config: &Config, args: Args, hidden: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
+pub(crate) fn shorten(config: &Config, args: Args, hidden: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
     let max_args = config.size(id::SLOWLOG_ENTRY_MAX_ARGC);
     let max_len = config.size(id::SLOWLOG_ENTRY_MAX_STRING_LEN);
     // The last argument says how many more there were.

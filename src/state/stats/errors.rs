@@ -27,13 +27,13 @@ pub(crate) fn refuses_write(text: &[u8]) -> bool {
 
 /// Counts by code.
 #[derive(Default)]
-pub struct Errors {
+pub(crate) struct Errors {
     counts: Mutex<BTreeMap<Vec<u8>, u64>>,
 }
 
 impl Errors {
     /// Counts an error whose text begins with its code; `made_up` says whether a script may have made it up.
-    pub fn count(&self, text: &[u8], made_up: bool) {
+    pub(crate) fn count(&self, text: &[u8], made_up: bool) {
         let code = match text.iter().position(u8::is_ascii_whitespace) {
             Some(end) if end < 32 => &text[..end],
             _ => b"ERR",
@@ -58,12 +58,12 @@ impl Errors {
     }
 
     /// All codes with their counts.
-    pub fn all(&self) -> Vec<(Vec<u8>, u64)> {
+    pub(crate) fn all(&self) -> Vec<(Vec<u8>, u64)> {
         self.counts.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
     }
 
     /// Removes all counts.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.counts.lock().clear();
     }
 }

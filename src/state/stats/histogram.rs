@@ -12,7 +12,7 @@ const MAX: u64 = 1_000_000_000;
 const BUCKETS: usize = bucket(MAX) + 1;
 
 /// Counts of durations, by length.
-pub struct Histogram {
+pub(crate) struct Histogram {
     counts: Box<[Counter; BUCKETS]>,
 }
 
@@ -45,7 +45,7 @@ const fn longest(bucket: usize) -> u64 {
 impl Histogram {
     /// Counts a duration.
     #[inline]
-    pub fn record(&self, nanos: u64) {
+    pub(crate) fn record(&self, nanos: u64) {
         self.counts[bucket(nanos.min(MAX))].add(1);
     }
 
@@ -54,21 +54,21 @@ impl Histogram {
     }
 
     /// Resets all counts.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.counts.iter().for_each(Counter::reset);
     }
 }
 
 /// The sum of several histograms.
 #[derive(Clone, Debug, Default)]
-pub struct Latencies {
+pub(crate) struct Latencies {
     counts: Vec<u64>,
     total: u64,
 }
 
 impl Latencies {
     /// Adds the counts of `histogram`.
-    pub fn add(&mut self, histogram: &Histogram) {
+    pub(crate) fn add(&mut self, histogram: &Histogram) {
         self.counts.resize(BUCKETS, 0);
         for (sum, counter) in self.counts.iter_mut().zip(histogram.counts.iter()) {
             let count = counter.get();
@@ -78,12 +78,12 @@ impl Latencies {
     }
 
     /// The number of durations.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
     /// The duration in ns that `percent` (0 to 100) of all durations do not exceed.
-    pub fn percentile(&self, percent: f64) -> u64 {
+    pub(crate) fn percentile(&self, percent: f64) -> u64 {
         let wanted = ((percent / 100.0 * self.total as f64 + 0.5) as u64).clamp(1, self.total.max(1));
         let mut seen = 0;
         for (bucket, count) in self.counts.iter().enumerate() {
@@ -107,7 +107,7 @@ impl Latencies {
 
     /// The number of durations up to each bound, as pairs of bound in us and count. The bounds are about 1,
     /// 2, 4, ... us; those that add no durations are left out.
-    pub fn cumulative_usec(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn cumulative_usec(&self) -> Vec<(u64, u64)> {
         let mut pairs = Vec::new();
         let mut seen = 0;
         let mut next = 0;

@@ -20,7 +20,7 @@ const REPORTED_KEYS: usize = 512;
 
 /// What a session tracks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Options {
+pub(crate) struct Options {
     /// When it began, as Unix time in ms, and a random number. This tells sessions apart, and orders them.
     pub(crate) id: (i64, u64),
     pub(crate) tracks_cpu: bool,
@@ -37,7 +37,7 @@ pub struct Options {
 
 /// What a node is asked to do with its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum HotKeysAction {
+pub(crate) enum HotKeysAction {
     /// Begin one.
     Start(Options),
     /// End it, and keep its results.
@@ -54,9 +54,9 @@ pub enum HotKeysAction {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     /// Whether a session was active when the order came.
-    pub was_active: bool,
+    pub(crate) was_active: bool,
     /// For [`HotKeysAction::Get`]: the results, if there is a session.
-    pub summary: Option<Summary>,
+    pub(crate) summary: Option<Summary>,
 }
 
 impl Answer {
@@ -94,24 +94,24 @@ impl Answer {
 /// The results of a session.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
-    pub options: Options,
-    pub duration_ms: i64,
+    pub(crate) options: Options,
+    pub(crate) duration_ms: i64,
     /// The CPU time of the process meanwhile, in user space and in the kernel.
-    pub user_ms: u64,
-    pub system_ms: u64,
-    pub totals: Totals,
+    pub(crate) user_ms: u64,
+    pub(crate) system_ms: u64,
+    pub(crate) totals: Totals,
     /// The keys by ns.
-    pub by_cpu: Ranking,
+    pub(crate) by_cpu: Ranking,
     /// The keys by bytes.
-    pub by_net: Ranking,
+    pub(crate) by_net: Ranking,
 }
 
 /// What requests cost.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Spent {
-    pub nanos: u64,
+    pub(crate) nanos: u64,
     /// The bytes of requests and replies.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Spent {
@@ -124,11 +124,11 @@ impl Spent {
 /// What the requests with keys cost.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Totals {
-    pub all: Spent,
+    pub(crate) all: Spent,
     /// The share of the keys in the selected slots.
-    pub selected: Spent,
+    pub(crate) selected: Spent,
     /// Of that, the share of the sampled requests.
-    pub sampled: Spent,
+    pub(crate) sampled: Spent,
 }
 
 impl Totals {

@@ -8,35 +8,35 @@ const SAMPLES: usize = 160;
 
 /// A latency spike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// Unix time in seconds.
-    pub at: i64,
+    pub(crate) at: i64,
     /// How long it lasted, in ms.
-    pub ms: u64,
+    pub(crate) ms: u64,
 }
 
 /// The latency spikes of one cause.
 #[derive(Clone, Debug, Default)]
-pub struct Event {
+pub(crate) struct Event {
     /// The latest samples, oldest first; for each second only the worst.
-    pub samples: Vec<Sample>,
+    pub(crate) samples: Vec<Sample>,
     /// The longest spike ever, in ms.
-    pub max_ms: u64,
+    pub(crate) max_ms: u64,
     /// How long all spikes together lasted, in ms.
-    pub sum_ms: u64,
+    pub(crate) sum_ms: u64,
     /// The number of spikes.
-    pub count: u64,
+    pub(crate) count: u64,
 }
 
 /// Latency spikes, by the name of their cause.
 #[derive(Default)]
-pub struct Latency {
+pub(crate) struct Latency {
     events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
 impl Latency {
     /// Records that `cause` took `ms` at the Unix time `at`, in seconds.
-    pub fn note(&self, cause: &'static str, at: i64, ms: u64) {
+    pub(crate) fn note(&self, cause: &'static str, at: i64, ms: u64) {
         let mut events = self.events.lock();
         let event = events.entry(cause).or_default();
         event.max_ms = event.max_ms.max(ms);
@@ -54,26 +54,26 @@ impl Latency {
     }
 
     /// All events by name.
-    pub fn all(&self) -> Vec<(&'static str, Event)> {
+    pub(crate) fn all(&self) -> Vec<(&'static str, Event)> {
         self.events.lock().iter().map(|(name, event)| (*name, event.clone())).collect()
     }
 
     /// The event called `name`, in any case.
-    pub fn event(&self, name: &[u8]) -> Option<(&'static str, Event)> {
+    pub(crate) fn event(&self, name: &[u8]) -> Option<(&'static str, Event)> {
         let events = self.events.lock();
         let found = events.iter().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
         found.map(|(name, event)| (*name, event.clone()))
     }
 
     /// Removes an event; returns whether there was one.
-    pub fn reset(&self, name: &[u8]) -> bool {
+    pub(crate) fn reset(&self, name: &[u8]) -> bool {
         let mut events = self.events.lock();
         let found = events.keys().find(|known| known.as_bytes().eq_ignore_ascii_case(name)).copied();
         found.is_some_and(|name| events.remove(name).is_some())
     }
 
     /// Removes all events; returns how many there were.
-    pub fn reset_all(&self) -> usize {
+    pub(crate) fn reset_all(&self) -> usize {
         std::mem::take(&mut *self.events.lock()).len()
     }
 }

@@ -10,26 +10,26 @@ const SAMPLES: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Commands that ran.
-    pub commands: u64,
+    pub(crate) commands: u64,
     /// Bytes read.
-    pub input: u64,
+    pub(crate) input: u64,
     /// Bytes written.
-    pub output: u64,
+    pub(crate) output: u64,
     /// Event-loop cycles of the workers.
-    pub rounds: u64,
+    pub(crate) rounds: u64,
     /// The total time of those cycles, in ns.
-    pub nanos: u64,
+    pub(crate) nanos: u64,
 }
 
 /// Recent samples.
 #[derive(Default)]
-pub struct Rates {
+pub(crate) struct Rates {
     samples: Mutex<VecDeque<(i64, Counts)>>,
 }
 
 impl Rates {
     /// Adds a sample at the Unix time `now_ms`.
-    pub fn sample(&self, now_ms: i64, counts: Counts) {
+    pub(crate) fn sample(&self, now_ms: i64, counts: Counts) {
         let mut samples = self.samples.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
@@ -38,7 +38,7 @@ impl Rates {
     }
 
     /// The growth of each counter per second.
-    pub fn per_second(&self) -> Counts {
+    pub(crate) fn per_second(&self) -> Counts {
         let samples = self.samples.lock();
         let (Some((began, first)), Some((ended, last))) = (samples.front(), samples.back()) else {
             return Counts::default();
@@ -56,7 +56,7 @@ impl Rates {
     }
 
     /// Removes all samples.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.samples.lock().clear();
     }
 }

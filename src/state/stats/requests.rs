@@ -66,9 +66,9 @@ impl RequestTimes {
 
 /// The sum over all workers.
 pub(crate) struct RequestTotals {
-    pub sum_us: u64,
+    pub(crate) sum_us: u64,
     /// The requests in each bucket, without those of the buckets before it.
-    pub counts: [u64; BUCKETS],
+    pub(crate) counts: [u64; BUCKETS],
 }
 
 impl Stats {

@@ -6,25 +6,25 @@ use tokio::sync::Notify;
 
 /// A number that tasks can wait for. A task that stops waiting leaves nothing behind.
 #[derive(Default)]
-pub struct EventCount {
+pub(crate) struct EventCount {
     now: AtomicU64,
     changed: Notify,
 }
 
 impl EventCount {
     /// The current value.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.now.load(Ordering::Acquire)
     }
 
     /// Sets the value.
-    pub fn set(&self, now: u64) {
+    pub(crate) fn set(&self, now: u64) {
         self.now.store(now, Ordering::Release);
         self.changed.notify_waiters();
     }
 
     /// Adds one.
-    pub fn increase(&self) {
+    pub(crate) fn increase(&self) {
         self.now.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_waiters();
     }
@@ -36,13 +36,13 @@ impl EventCount {
     }
 
     /// Raises the value to at least `least`.
-    pub fn raise(&self, least: u64) {
+    pub(crate) fn raise(&self, least: u64) {
         self.now.fetch_max(least, Ordering::AcqRel);
         self.changed.notify_waiters();
     }
 
     /// Ready once `is_awaited` accepts the value.
-    pub async fn wait_for(&self, is_awaited: impl Fn(u64) -> bool) {
+    pub(crate) async fn wait_for(&self, is_awaited: impl Fn(u64) -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
             // From here on, no change is missed.

@@ -58,7 +58,7 @@ unsafe impl<T: Sync> Sync for Guard<'_, T> {}
 
 impl<T> Lock<T> {
     /// A lock that is free.
-    pub fn new(value: T) -> Lock<T> {
+    pub(crate) fn new(value: T) -> Lock<T> {
         Lock {
             state: AtomicU8::new(FREE),
             admits_at: AtomicU8::new(FREE),
@@ -69,13 +69,13 @@ impl<T> Lock<T> {
 
     /// Prefetches the lock. An exchange waits for all earlier ones, but several prefetches wait together.
     #[inline(always)]
-    pub fn prefetch(&self) {
+    pub(crate) fn prefetch(&self) {
         prefetch_to_write(std::ptr::from_ref(&self.state).cast());
     }
 
     /// Takes the lock if it is free, and not closed.
     #[inline(always)]
-    pub fn try_lock(&self) -> Option<Guard<'_, T>> {
+    pub(crate) fn try_lock(&self) -> Option<Guard<'_, T>> {
         self.take_at(self.admits_at.load(Ordering::Relaxed))
     }
 
@@ -93,7 +93,7 @@ impl<T> Lock<T> {
 
     /// Takes the lock, even if it is closed, waiting until it is free.
     #[inline]
-    pub fn lock(&self) -> Guard<'_, T> {
+    pub(crate) fn lock(&self) -> Guard<'_, T> {
         self.take_at(FREE).unwrap_or_else(|| retry(|_| self.overtake()))
     }
 

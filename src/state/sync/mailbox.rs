@@ -5,7 +5,7 @@ use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// A channel from any thread to one task.
-pub struct Mailbox<T> {
+pub(crate) struct Mailbox<T> {
     sender: UnboundedSender<T>,
     receiver: Mutex<UnboundedReceiver<T>>,
 }
@@ -19,7 +19,7 @@ impl<T> Default for Mailbox<T> {
 
 impl<T> Mailbox<T> {
     /// Adds a message.
-    pub fn send(&self, message: T) {
+    pub(crate) fn send(&self, message: T) {
         // This fails only without a receiver, which lives as long as the sender.
         let _ = self.sender.send(message);
     }
@@ -31,7 +31,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Takes all messages once there are any.
-    pub async fn receive(&self) -> VecDeque<T> {
+    pub(crate) async fn receive(&self) -> VecDeque<T> {
         let mut messages = Vec::new();
         self.receiver.lock().await.recv_many(&mut messages, usize::MAX).await;
         messages.into()

@@ -214,7 +214,7 @@ impl Decision {
 
 impl Ledger {
     /// Whether the ledger is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.claims.is_empty()
             && self.decisions.is_empty()
             && self.deferred.is_empty()

@@ -15,44 +15,44 @@ use std::collections::BTreeMap;
 pub struct PartitionChange {
     /// The changes, as effects.
     #[serde(with = "wire::bytes")]
-    pub effects: Vec<u8>,
+    pub(crate) effects: Vec<u8>,
     /// The keys that change.
     #[serde(with = "wire::db_keys")]
-    pub keys: Vec<(usize, Vec<u8>)>,
+    pub(crate) keys: Vec<(usize, Vec<u8>)>,
     /// The client's connection at the coordinator.
-    pub client: u64,
+    pub(crate) client: u64,
     /// Keyspace events to publish.
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     /// Unused, but part of the format of logs.
-    pub requests: Requests,
+    pub(crate) requests: Requests,
 }
 
 /// How a client reads keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requests {
     /// The database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// Unused.
-    pub resp3: bool,
+    pub(crate) resp3: bool,
     /// Whether reads leave the keys' access times unchanged.
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Unused.
-    pub imports: bool,
+    pub(crate) imports: bool,
     /// Unused.
-    pub all: Vec<Vec<Vec<u8>>>,
+    pub(crate) all: Vec<Vec<Vec<u8>>>,
 }
 
 /// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Its class, one of `config::notify`.
-    pub class: i64,
+    pub(crate) class: i64,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// The database of the key.
-    pub db: usize,
+    pub(crate) db: usize,
     /// The key.
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
 }
 
 impl Event {
@@ -71,28 +71,28 @@ impl Event {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
     /// The partition.
-    pub partition: u8,
+    pub(crate) partition: u8,
     /// Keeps its place in the encoding.
     pub(crate) unused_flag: bool,
     /// The keys, in every database.
     #[serde(with = "wire::keys")]
-    pub keys: Vec<Vec<u8>>,
+    pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) unused: u8,
     /// Patterns: all matching keys are needed.
-    pub patterns: Vec<Vec<u8>>,
+    pub(crate) patterns: Vec<Vec<u8>>,
     /// The parts of values that are needed, by key, with [`Values::Excerpts`].
-    pub parts: BTreeMap<Vec<u8>, Part>,
+    pub(crate) parts: BTreeMap<Vec<u8>, Part>,
     /// How the keys are read.
-    pub reads: Requests,
+    pub(crate) reads: Requests,
 }
 
 /// A key that is watched from another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchedKey {
     /// Its database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// The key.
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// Its state when the watch began.
     pub seen: Seen,
 }
@@ -262,12 +262,12 @@ pub enum Values {
 
 /// Copies of keys of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct CopiedKeys {
+pub(crate) struct CopiedKeys {
     /// The partition.
-    pub partition: u8,
+    pub(crate) partition: u8,
     /// Effects that create the keys in an empty partition.
     #[serde(with = "wire::bytes")]
-    pub effects: Vec<u8>,
+    pub(crate) effects: Vec<u8>,
     pub(crate) unused: u8,
 }
 
@@ -358,7 +358,7 @@ pub enum Answer {
 
 impl Answer {
     /// Whether the request was carried out.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(self, Answer::Done)
     }
 }

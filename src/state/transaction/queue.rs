@@ -25,7 +25,7 @@ const REMEMBERED_NS: u64 = 30_000_000_000;
 const SHARDS: u64 = 61;
 
 /// The transactions that wait for locks, and those that were cancelled recently.
-pub struct Queue {
+pub(crate) struct Queue {
     /// The waiting transactions, the oldest first.
     entries: Mutex<Vec<Arc<Entry>>>,
     /// For each partition, how many of them want locks in it.
@@ -56,7 +56,7 @@ struct Cancelled {
 }
 
 /// A transaction's entry in the queue. Dropping it leaves the queue.
-pub struct Waiting<'q> {
+pub(crate) struct Waiting<'q> {
     queue: &'q Queue,
     entry: Arc<Entry>,
 }
@@ -110,7 +110,7 @@ impl Queue {
     }
 
     /// Cancels `id`: from now on it neither waits nor locks anything.
-    pub fn cancel(&self, id: TransactionId, now_ns: u64) {
+    pub(crate) fn cancel(&self, id: TransactionId, now_ns: u64) {
         let mut cancelled = self.shard(id).lock();
         if now_ns.saturating_sub(cancelled.since_ns) > REMEMBERED_NS {
             cancelled.old = std::mem::take(&mut cancelled.new);
@@ -127,7 +127,7 @@ impl Queue {
     }
 
     /// Forgets that `id` was cancelled. All its requests for locks must have arrived, and the locks been released.
-    pub fn forget(&self, id: TransactionId) {
+    pub(crate) fn forget(&self, id: TransactionId) {
         let mut cancelled = self.shard(id).lock();
         if !cancelled.new.remove(&id) {
             cancelled.old.remove(&id);
@@ -135,7 +135,7 @@ impl Queue {
     }
 
     /// Whether `id` was cancelled recently.
-    pub fn is_cancelled(&self, id: TransactionId) -> bool {
+    pub(crate) fn is_cancelled(&self, id: TransactionId) -> bool {
         let cancelled = self.shard(id).lock();
         cancelled.new.contains(&id) || cancelled.old.contains(&id)
     }
@@ -176,7 +176,7 @@ impl Waiting<'_> {
     }
 
     /// Ready once it is this transaction's turn, or the transaction has ended.
-    pub async fn turn(&self) {
+    pub(crate) async fn turn(&self) {
         let is_cancelled = || self.queue.is_cancelled(self.entry.id);
         self.entry.changes.wait_for(|_| self.is_first() || is_cancelled()).await;
     }

@@ -19,7 +19,7 @@ pub(crate) struct Effects(#[serde(with = "wire::bytes")] pub(crate) Vec<u8>);
 
 /// Keys that have to move out of a partition, as the table of regions puts them elsewhere.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Leaving {
+pub(crate) struct Leaving {
     /// The effects that remove the keys from this partition.
     #[serde(with = "wire::bytes")]
     pub(crate) removals: Vec<u8>,

@@ -17,26 +17,26 @@ pub struct Step {
     pub id: TransactionId,
     /// When its request began, as Unix time in ns. Of two transactions that want each other's keys, the one with
     /// the greater number gives up.
-    pub age: u64,
+    pub(crate) age: u64,
     /// The version of the sender's cluster map. A node that became primary after that refuses the step, as its
     /// predecessor may have reported the transaction as aborted.
-    pub known: u64,
+    pub(crate) known: u64,
     /// The partitions of this node in which the transaction already has locks.
     pub held: PartitionSet,
     /// The further locks to take first.
     pub wanted: Locks,
     /// How long to wait for the `wanted` locks.
-    pub patience: Patience,
+    pub(crate) patience: Patience,
     /// Whether these are among the first locks of the transaction, so that it loses little if it has to start again.
-    pub is_first: bool,
+    pub(crate) is_first: bool,
     /// The Unix time against which TTLs are checked, unless this node is to choose it.
-    pub now_ms: Option<i64>,
+    pub(crate) now_ms: Option<i64>,
     /// The client.
-    pub caller: Caller,
+    pub(crate) caller: Caller,
     /// The client's ACL user, unless that may do everything. Commands that find their keys themselves need its rights.
     pub(crate) user: Option<Vec<u8>>,
     /// Whether nothing is to be done if the node is out of memory.
-    pub needs_memory: bool,
+    pub(crate) needs_memory: bool,
     /// Whether the work is for a write command, so that nothing is to be done if the node cannot store changes.
     pub(crate) writes: bool,
     /// What to do, in order.
@@ -49,11 +49,11 @@ pub struct Step {
 
 /// How long a step waits for the locks of other transactions, in ns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Patience {
+pub(crate) struct Patience {
     /// The limit for waiting behind an older transaction.
-    pub older_ns: u64,
+    pub(crate) older_ns: u64,
     /// The limit for waiting behind a younger transaction, or one that has voted.
-    pub younger_ns: u64,
+    pub(crate) younger_ns: u64,
 }
 
 /// A script or command that the node of its contended partition runs and commits.
@@ -89,15 +89,15 @@ pub struct Delegation {
 
 /// What participants must know of the client of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// Its connection at the coordinator.
-    pub client: u64,
+    pub(crate) client: u64,
     /// Whether its reads leave the keys' access times unchanged.
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Whether it imports another server's data, and sees expired keys.
-    pub imports: bool,
+    pub(crate) imports: bool,
     /// Whether it caches what it reads.
-    pub tracks: bool,
+    pub(crate) tracks: bool,
 }
 
 /// A piece of work on locked keys.
@@ -192,16 +192,16 @@ impl Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     /// The database.
-    pub db: usize,
+    pub(crate) db: usize,
     /// The request.
     #[serde(with = "wire::args")]
     pub args: OwnedArgs,
     /// Whether the reply is in RESP3.
-    pub resp3: bool,
+    pub(crate) resp3: bool,
     /// Whether a script runs it.
-    pub in_script: bool,
+    pub(crate) in_script: bool,
     /// What becomes of the reply.
-    pub expect: Expect,
+    pub(crate) expect: Expect,
 }
 
 /// What the coordinator wants to know of a command.
@@ -237,25 +237,25 @@ pub enum End {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stepped {
     /// The results of the work that has any, in order.
-    pub outputs: Vec<Output>,
+    pub(crate) outputs: Vec<Output>,
     /// The partitions that this step has changed; at the end, all that the transaction has.
     pub changed: PartitionSet,
     /// See [`Step::now_ms`]. It is later than that if a key expired before the step had locked it, or if the step
     /// waited long for its locks (`transaction/attempt/time.rs`).
-    pub now_ms: i64,
+    pub(crate) now_ms: i64,
     /// How long the step has waited for other transactions, in ns.
-    pub waited_ns: u64,
+    pub(crate) waited_ns: u64,
     /// How many keys its commands have found.
-    pub hits: u64,
+    pub(crate) hits: u64,
     /// How many keys its commands have looked up and not found.
-    pub misses: u64,
+    pub(crate) misses: u64,
     /// Whether a command has not done what was expected. Nothing was done after it.
-    pub has_failed: bool,
+    pub(crate) has_failed: bool,
 }
 
 /// The result of a piece of [`Work`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Output {
+pub(crate) enum Output {
     /// The reply of a command.
     Reply {
         /// The reply in wire format.

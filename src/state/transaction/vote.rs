@@ -74,12 +74,12 @@ pub(crate) struct Share {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     /// The place of an ordered transaction. Before the commit this may be only a proposal.
-    pub place: Option<Place>,
+    pub(crate) place: Option<Place>,
     /// The encoded results for its coordinator, if there are any.
     #[serde(with = "wire::bytes")]
     pub results: Vec<u8>,
     /// At a decider: the changes that the other partitions have to make.
-    pub changes: Vec<(u8, PartitionChange)>,
+    pub(crate) changes: Vec<(u8, PartitionChange)>,
     /// Whether another partition is the decider. Only the decider's record has the changes with which to commit the
     /// others.
     pub is_decided_elsewhere: bool,

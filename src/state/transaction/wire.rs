@@ -29,11 +29,11 @@ impl serde::Serialize for Bytes<'_> {
 pub(super) mod bytes {
     use super::{Deserializer, Error, Serializer, Visitor, fmt};
 
-    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(bytes)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
         deserializer.deserialize_bytes(BytesVisitor)
     }
 
@@ -58,11 +58,11 @@ pub(super) mod keys {
     use serde::Deserialize;
     use serde_bytes::ByteBuf;
 
-    pub fn serialize<S: Serializer>(keys: &[Vec<u8>], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(keys: &[Vec<u8>], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(keys.iter().map(|key| Bytes(key)))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
         Ok(Vec::deserialize(deserializer)?.into_iter().map(ByteBuf::into_vec).collect())
     }
 }
@@ -73,11 +73,14 @@ pub(super) mod db_keys {
     use serde::Deserialize;
     use serde_bytes::ByteBuf;
 
-    pub fn serialize<S: Serializer>(keys: &[(usize, impl AsRef<[u8]>)], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        keys: &[(usize, impl AsRef<[u8]>)],
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         to.collect_seq(keys.iter().map(|(db, key)| (db, Bytes(key.as_ref()))))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(usize, Vec<u8>)>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(usize, Vec<u8>)>, D::Error> {
         let keys = Vec::<(usize, ByteBuf)>::deserialize(from)?;
         Ok(keys.into_iter().map(|(db, key)| (db, key.into_vec())).collect())
     }
@@ -88,11 +91,11 @@ pub(super) mod args {
     use super::{Bytes, Deserializer, OwnedArgs, SeqAccess, Serializer, Visitor, fmt};
     use smallvec::SmallVec;
 
-    pub fn serialize<S: Serializer>(args: &OwnedArgs, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(args: &OwnedArgs, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(args.as_args().iter().map(Bytes))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedArgs, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedArgs, D::Error> {
         deserializer.deserialize_seq(ArgsVisitor)
     }
 

@@ -48,22 +48,22 @@ pub(crate) enum Outcome {
 
 /// The fetch of one key.
 pub(crate) struct Fetch {
-    pub db: usize,
-    pub key: Box<[u8]>,
+    pub(crate) db: usize,
+    pub(crate) key: Box<[u8]>,
     /// The partition's epoch when the fetch began. In a later epoch it is void, as another primary may have written the key.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The servers that must not be asked.
-    pub abandoned: Vec<String>,
+    pub(crate) abandoned: Vec<String>,
     /// If the key has been written: the servers that have confirmed the write. No others may be asked.
-    pub sources: Option<Vec<ServerId>>,
+    pub(crate) sources: Option<Vec<ServerId>>,
     /// [`Notes::mirrored_ms`] if this fetch checks a key from a snapshot, and `None` for an ordinary fetch.
-    pub check: Option<i64>,
+    pub(crate) check: Option<i64>,
     /// Whether the server has restarted since it got all keys, so that its value may be older than the snapshot's.
-    pub may_be_older: AtomicBool,
+    pub(crate) may_be_older: AtomicBool,
     /// Set when the key is written. Earlier fetches of the key share the flag, as their clients may still rely on a miss.
     is_invalidated: Arc<AtomicBool>,
     /// Whether the value has no TTL upstream, and has been given the default TTL of its cache.
-    pub has_default_ttl: AtomicBool,
+    pub(crate) has_default_ttl: AtomicBool,
     outcome: Mutex<Outcome>,
     unstored: Mutex<Option<Unstored>>,
     /// Becomes 1 when the fetch ends.

@@ -37,16 +37,16 @@ pub(crate) enum Extent {
 /// What a command wants listed.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Query {
-    pub db: usize,
-    pub extent: Extent,
-    pub pattern: Option<Box<[u8]>>,
-    pub partitions: PartitionSet,
+    pub(crate) db: usize,
+    pub(crate) extent: Extent,
+    pub(crate) pattern: Option<Box<[u8]>>,
+    pub(crate) partitions: PartitionSet,
 }
 
 /// A server that has listed keys.
 pub(crate) struct Source {
-    pub id: ServerId,
-    pub name: String,
+    pub(crate) id: ServerId,
+    pub(crate) name: String,
 }
 
 /// A key, and the place of its server among [`Names::sources`].
@@ -55,13 +55,13 @@ pub(crate) type Name = (Box<[u8]>, usize);
 /// What the servers have listed.
 #[derive(Default)]
 pub(crate) struct Names {
-    pub sources: Vec<Source>,
+    pub(crate) sources: Vec<Source>,
     /// By partition. A key may come more than once.
-    pub keys: VecMap<u8, Vec<Name>>,
+    pub(crate) keys: VecMap<u8, Vec<Name>>,
     /// The bookmark of the next page, or 0 after the last.
-    pub bookmark: u32,
+    pub(crate) bookmark: u32,
     /// The memory of the names, for which no key must be evicted.
-    pub memory: Aside,
+    pub(crate) memory: Aside,
 }
 
 /// What has been removed upstream since a listing began.
@@ -73,9 +73,9 @@ struct Removed {
 
 /// One request's question to the servers.
 pub(crate) struct Listing {
-    pub query: Query,
+    pub(crate) query: Query,
     /// Set at each reply of a server.
-    pub has_advanced: AtomicBool,
+    pub(crate) has_advanced: AtomicBool,
     outcome: Mutex<Option<Result<Names, &'static str>>>,
     removed: Mutex<Removed>,
     /// Becomes 1 when the listing ends.

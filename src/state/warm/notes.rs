@@ -120,8 +120,8 @@ struct Synced {
 /// The changes of running transactions and scripts, which may yet be rolled back. They become pending writes at the commit.
 #[derive(Default)]
 pub(crate) struct Tentative {
-    pub keys: HashMap<Box<[u8]>, (Change, Vec<Promise>)>,
-    pub flush: Option<Arc<Flush>>,
+    pub(crate) keys: HashMap<Box<[u8]>, (Change, Vec<Promise>)>,
+    pub(crate) flush: Option<Arc<Flush>>,
 }
 
 impl Tentative {
@@ -134,14 +134,14 @@ impl Tentative {
 #[derive(Default)]
 pub(crate) struct Notes {
     /// The settings that these notes follow.
-    pub plan: Plan,
+    pub(crate) plan: Plan,
     /// The version of the node's plans when `plan` was adopted. It is 0 at a replica, and after loading.
-    pub version: u64,
+    pub(crate) version: u64,
     /// The settings that led up to `plan`.
-    pub history: Arc<History>,
+    pub(crate) history: Arc<History>,
     /// Whether the keys come from an import, so that the history says nothing about them.
-    pub is_imported: bool,
-    pub fetches: HashMap<Box<[u8]>, Arc<Fetch>>,
+    pub(crate) is_imported: bool,
+    pub(crate) fetches: HashMap<Box<[u8]>, Arc<Fetch>>,
     keys: HashMap<Box<[u8]>, PendingWrite>,
     /// The keys to write back next.
     due: VecDeque<Box<[u8]>>,
@@ -149,14 +149,14 @@ pub(crate) struct Notes {
     /// Keys for which either side may be outdated. They are neither fetched nor sent, until a client writes them or the operator
     /// has all keys copied.
     withheld: HashSet<Box<[u8]>>,
-    pub tentative: Tentative,
-    pub flush: Option<Flushing>,
+    pub(crate) tentative: Tentative,
+    pub(crate) flush: Option<Flushing>,
     /// The servers that are no longer read, as they have missed a flush or too many writes.
-    pub abandoned: Vec<String>,
+    pub(crate) abandoned: Vec<String>,
     /// The nodes whose latest flush has failed. It may still reach the servers, and remove what this partition has copied
     /// there.
-    pub late_flushers: Vec<NodeId>,
-    pub sync_state: SyncState,
+    pub(crate) late_flushers: Vec<NodeId>,
+    pub(crate) sync_state: SyncState,
     /// The layout that `sync_state` and `synced` refer to; 0 for none.
     layout: u64,
     emitted: records::Emitted,

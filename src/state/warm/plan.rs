@@ -28,16 +28,16 @@ pub(crate) enum Phase {
 /// The settings of a database, as far as its partitions need them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    pub phase: Phase,
+    pub(crate) phase: Phase,
     /// True with `upstream-writes copy`, false with `remove`.
-    pub copies: bool,
+    pub(crate) copies: bool,
     /// A Redis may hold the only copy of its data, so a failed fetch is an error. At a memcached it is a miss for
     /// plain reads and deletions.
-    pub is_redis: bool,
+    pub(crate) is_redis: bool,
     /// See [`layout`].
-    pub layout: u64,
+    pub(crate) layout: u64,
     /// Whether the database has had another layout since warm mode began.
-    pub has_moved: bool,
+    pub(crate) has_moved: bool,
 }
 
 impl Plan {
@@ -84,7 +84,7 @@ impl Listing {
 /// The plan of a database, and the settings before it. Logs and snapshots store this.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct History {
-    pub plan: Plan,
+    pub(crate) plan: Plan,
     /// The lists of servers since warm mode began, the latest last.
     used: Vec<Listing>,
     /// The layouts that have missed writes which the partitions have forgotten.

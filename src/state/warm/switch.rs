@@ -71,9 +71,9 @@ impl Lag {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Switch {
     /// A bit for each database that goes from warm to proxy mode.
-    pub to_proxy: u64,
+    pub(crate) to_proxy: u64,
     /// The databases that go from proxy to warm mode. They must be empty, as their keys have missed the writes of proxy mode.
-    pub to_warm: Vec<usize>,
+    pub(crate) to_warm: Vec<usize>,
 }
 
 impl Switch {

@@ -22,7 +22,7 @@ const MAX_STEP_BYTES: usize = 4 << 20;
 /// upstream.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Life {
-    pub expires_at: Option<i64>,
+    pub(crate) expires_at: Option<i64>,
     /// When the first field expires, for a hash that may end with its fields.
     fields_expire_at: Option<i64>,
 }
@@ -142,30 +142,30 @@ fn length(entry: &Entry) -> (&'static str, usize) {
 
 /// One attempt to bring the servers of a key up to date.
 pub(crate) struct WriteBack {
-    pub id: u64,
-    pub db: usize,
-    pub key: Box<[u8]>,
-    pub plan: Plan,
-    pub order: KeyAction,
+    pub(crate) id: u64,
+    pub(crate) db: usize,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) plan: Plan,
+    pub(crate) order: KeyAction,
     /// Its size, as counted against the limit of bytes in flight.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The servers that are up to date. They are not sent the order.
-    pub confirmed: Vec<ServerId>,
+    pub(crate) confirmed: Vec<ServerId>,
     /// The names of the servers that have failed.
-    pub failed_at: Vec<String>,
+    pub(crate) failed_at: Vec<String>,
     /// Whether a server did not have the value that the order builds on.
-    pub differs: bool,
+    pub(crate) differs: bool,
     /// Whether a server cannot hold the value, and has removed the key instead.
-    pub is_unstorable: bool,
-    pub promises: Vec<Promise>,
+    pub(crate) is_unstorable: bool,
+    pub(crate) promises: Vec<Promise>,
 }
 
 /// One attempt to flush the servers of a database, which all partitions of a node share.
 pub(crate) struct Flush {
-    pub db: usize,
-    pub layout: u64,
+    pub(crate) db: usize,
+    pub(crate) layout: u64,
     /// Whoever takes this starts the attempt.
-    pub unstarted: Mutex<Option<Promise>>,
+    pub(crate) unstarted: Mutex<Option<Promise>>,
     /// Set when the flush ends: the servers that have not confirmed it.
-    pub failed_at: OnceLock<Vec<String>>,
+    pub(crate) failed_at: OnceLock<Vec<String>>,
 }

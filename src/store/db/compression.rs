@@ -26,9 +26,9 @@ const LOOK_BYTES: usize = 16;
 /// The compressed strings of a database.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Savings {
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// How much more memory they would take if they were plain.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// What a database needs of its node to compress.

@@ -15,9 +15,9 @@ use crate::store::table::Keyed;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Tombstone {
     /// When it ends, as Unix time in ms.
-    pub until_ms: i64,
+    pub(crate) until_ms: i64,
     /// Identifies the request that may write the key: the one that has deleted it, or was the last to find it missing.
-    pub run: i64,
+    pub(crate) run: i64,
 }
 
 impl Tombstone {

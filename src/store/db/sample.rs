@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 impl Db {
     /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
     /// Pinned entries are none. The result is empty only if there is no candidate at all.
-    pub fn sample(
+    pub(crate) fn sample(
         &mut self,
         rng: &mut fastrand::Rng,
         volatile: bool,
@@ -41,12 +41,13 @@ impl Db {
     }
 
     /// A random entry with an expiry. Entries with several records are more likely to be drawn.
-    pub fn random_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<&Entry> {
+    #[cfg(test)]
+    pub(crate) fn random_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<&Entry> {
         let (h, _) = self.draw_volatile(rng)?;
         self.volatile_of(h)
     }
 
-    /// The hash and the expiry of the key for [`Db::random_volatile`]. Drops the stale records it finds, so each causes a
+    /// The hash and the expiry of a random key that has one. Drops the stale records it finds, so each causes a
     /// retry only once.
     pub(crate) fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<(u32, i64)> {
         if self.volatile == 0 {

@@ -42,24 +42,24 @@ use std::{fmt, io};
 /// The codes that begin items other than keys.
 mod opcode {
     /// Codes are counted down from 255, and types up from 0. This is far from both.
-    pub const LOWEST: u8 = 192;
+    pub(crate) const LOWEST: u8 = 192;
     /// In Redis, the names of a template's fields.
-    pub const TEMPLATE: u8 = 242;
+    pub(crate) const TEMPLATE: u8 = 242;
     /// In Redis, data that modules attach to a key; in Valkey, slots that are being imported.
-    pub const VENDOR: u8 = 243;
-    pub const SLOT_SIZES: u8 = 244;
-    pub const LIBRARY: u8 = crate::store::rdb::LIBRARY;
+    pub(crate) const VENDOR: u8 = 243;
+    pub(crate) const SLOT_SIZES: u8 = 244;
+    pub(crate) const LIBRARY: u8 = crate::store::rdb::LIBRARY;
     /// A library as the release candidates of Redis 7.0 wrote it.
-    pub const LIBRARY_EARLY: u8 = 246;
-    pub const MODULE_DATA: u8 = 247;
-    pub const IDLE: u8 = 248;
-    pub const FREQUENCY: u8 = 249;
-    pub const AUX: u8 = 250;
-    pub const TABLE_SIZES: u8 = 251;
-    pub const EXPIRY_MS: u8 = 252;
-    pub const EXPIRY_S: u8 = 253;
-    pub const DATABASE: u8 = 254;
-    pub const END: u8 = 255;
+    pub(crate) const LIBRARY_EARLY: u8 = 246;
+    pub(crate) const MODULE_DATA: u8 = 247;
+    pub(crate) const IDLE: u8 = 248;
+    pub(crate) const FREQUENCY: u8 = 249;
+    pub(crate) const AUX: u8 = 250;
+    pub(crate) const TABLE_SIZES: u8 = 251;
+    pub(crate) const EXPIRY_MS: u8 = 252;
+    pub(crate) const EXPIRY_S: u8 = 253;
+    pub(crate) const DATABASE: u8 = 254;
+    pub(crate) const END: u8 = 255;
 }
 
 /// The name of the field about the key that follows, and the version of its contents.
@@ -69,15 +69,15 @@ const KEY_FIELD_VERSION: u8 = 1;
 /// The tags of the sections of a [`KEY_FIELD`].
 mod section {
     /// memcached's flags and the CAS value as lengths, and a byte of marks.
-    pub const ITEM: u8 = 1;
+    pub(crate) const ITEM: u8 = 1;
     /// A type of streams, and what follows the nodes in that type.
-    pub const STREAM: u8 = 2;
+    pub(crate) const STREAM: u8 = 2;
     /// Nothing: the string is `raw` although it is short.
-    pub const RAW: u8 = 3;
+    pub(crate) const RAW: u8 = 3;
     /// Tags and lock: see `store/attachment.rs`.
-    pub const ATTACHMENT: u8 = 4;
+    pub(crate) const ATTACHMENT: u8 = 4;
     /// The partition that a region has put it into, in two bytes.
-    pub const PARTITION: u8 = 5;
+    pub(crate) const PARTITION: u8 = 5;
 }
 
 /// The version of a file. Valkey's begin at 80.

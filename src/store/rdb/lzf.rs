@@ -20,7 +20,7 @@ const MIN_GAIN: usize = 4;
 const BLOCK: usize = 32;
 
 /// Compresses `input`; `None` if that would not save at least four bytes.
-pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let limit = input.len().checked_sub(MIN_GAIN).filter(|&limit| limit > 0)?;
     // Positions are stored in 32 bits.
     u32::try_from(input.len()).ok()?;
@@ -83,7 +83,7 @@ impl Packer {
 }
 
 /// Decompresses `input`; `None` unless the result is exactly `len` bytes long.
-pub fn decompress(input: &[u8], len: usize) -> Option<Vec<u8>> {
+pub(crate) fn decompress(input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > input.len().saturating_mul(MAX_GROWTH) {
         return None;
     }

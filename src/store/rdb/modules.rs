@@ -28,10 +28,10 @@ const TEXT_BYTES: usize = 256 << 10;
 
 /// The codes of fields.
 mod code {
-    pub const END: u8 = 0;
-    pub const UNSIGNED: u8 = 2;
-    pub const DOUBLE: u8 = 4;
-    pub const STRING: u8 = 5;
+    pub(crate) const END: u8 = 0;
+    pub(crate) const UNSIGNED: u8 = 2;
+    pub(crate) const DOUBLE: u8 = 4;
+    pub(crate) const STRING: u8 = 5;
 }
 
 /// Whether [`read`] knows the type and the version in this `id`.

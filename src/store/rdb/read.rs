@@ -18,7 +18,7 @@ pub(super) type Stream<'a> = &'a dyn Fn(&mut [u8]) -> bool;
 
 /// Reads a serialised value from front to back. Every method returns `None` if the input ends or is invalid.
 #[derive(Clone)]
-pub struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     /// The input, if it is not in memory. Clones of the reader share their position then.
     stream: Option<Stream<'a>>,
@@ -89,7 +89,7 @@ enum Length {
 
 impl<'a> Reader<'a> {
     /// Creates a reader of `bytes`.
-    pub fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, stream: None, room: None }
     }
 
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether all input has been read.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.rest.is_empty()
     }
 
@@ -131,19 +131,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a byte.
-    pub fn byte(&mut self) -> Option<u8> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
         self.array().map(|[byte]| byte)
     }
 
     /// Reads `count` bytes of input that is in memory.
-    pub fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.rest.split_at_checked(count)?;
         self.rest = rest;
         Some(taken)
     }
 
     /// Reads an array of `N` bytes.
-    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let mut array = [0; N];
         self.fill(&mut array).map(|()| array)
     }
@@ -166,7 +166,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length or count.
-    pub fn length(&mut self) -> Option<u64> {
+    pub(crate) fn length(&mut self) -> Option<u64> {
         match self.any_length()? {
             Length::Plain(length) => Some(length),
             Length::Special(_) => None,
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string.
-    pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn string(&mut self) -> Option<Cow<'a, [u8]>> {
         match self.encoding()? {
             long @ (Encoding::Plain { len: stored @ len } | Encoding::Packed { stored, len })
                 if self.is_of_stream() && stored.max(len) > PIECE_BYTES =>
@@ -239,12 +239,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a binary double, which must not be NaN.
-    pub fn double(&mut self) -> Option<f64> {
+    pub(crate) fn double(&mut self) -> Option<f64> {
         self.array().map(f64::from_le_bytes).filter(|value| !value.is_nan())
     }
 
     /// Reads a double stored as text, the format before Redis 4. It must not be NaN.
-    pub fn double_text(&mut self) -> Option<f64> {
+    pub(crate) fn double_text(&mut self) -> Option<f64> {
         match self.byte()? {
             253 => None,
             254 => Some(f64::INFINITY),
@@ -254,7 +254,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a Unix time in ms.
-    pub fn time_ms(&mut self) -> Option<i64> {
+    pub(crate) fn time_ms(&mut self) -> Option<i64> {
         self.array().map(i64::from_le_bytes)
     }
 

@@ -13,7 +13,7 @@ const MAX_AT_ONCE_BYTES: usize = 1 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Writes a serialised value.
-pub struct Writer<'o> {
+pub(crate) struct Writer<'o> {
     out: &'o mut Vec<u8>,
     compress: bool,
     /// The bytes that have been read for compression, which takes time however little it writes.
@@ -122,7 +122,7 @@ impl LongString {
 
 impl<'o> Writer<'o> {
     /// Creates a writer that appends to `out` and optionally compresses long strings.
-    pub fn new(out: &'o mut Vec<u8>, compress: bool) -> Self {
+    pub(crate) fn new(out: &'o mut Vec<u8>, compress: bool) -> Self {
         Self { out, compress, scanned: 0 }
     }
 
@@ -132,12 +132,12 @@ impl<'o> Writer<'o> {
     }
 
     /// Writes a byte.
-    pub fn byte(&mut self, byte: u8) {
+    pub(crate) fn byte(&mut self, byte: u8) {
         self.out.push(byte);
     }
 
     /// Writes a length or count in one to nine bytes.
-    pub fn length(&mut self, length: usize) {
+    pub(crate) fn length(&mut self, length: usize) {
         match length {
             0..=0x3f => self.out.push(length as u8),
             0x40..=0x3fff => self.out.extend([0x40 | (length >> 8) as u8, length as u8]),
@@ -156,7 +156,7 @@ impl<'o> Writer<'o> {
 
     /// Writes a string: as an integer if it is a small one, compressed if it is long and compression saves
     /// space.
-    pub fn string(&mut self, text: &[u8]) {
+    pub(crate) fn string(&mut self, text: &[u8]) {
         if text.len() <= MAX_NUMBER_LEN
             && let Some(number) = parse_i64(text).and_then(|number| i32::try_from(number).ok())
         {
@@ -190,12 +190,12 @@ impl<'o> Writer<'o> {
     }
 
     /// Writes a binary double.
-    pub fn double(&mut self, value: f64) {
+    pub(crate) fn double(&mut self, value: f64) {
         self.out.extend(value.to_le_bytes());
     }
 
     /// Writes a Unix time in ms.
-    pub fn time_ms(&mut self, time_ms: i64) {
+    pub(crate) fn time_ms(&mut self, time_ms: i64) {
         self.out.extend(time_ms.to_le_bytes());
     }
 

@@ -32,12 +32,12 @@ const MAX_ERROR_RATE: f64 = 0.25;
 /// The bits of [`Header::options`]. Old filters lack the first two.
 mod option {
     /// Links are not rounded up to a power of two.
-    pub const EXACT: u32 = 1;
+    pub(crate) const EXACT: u32 = 1;
     /// Hashes have 64 bits.
-    pub const WIDE: u32 = 4;
+    pub(crate) const WIDE: u32 = 4;
     /// The filter does not grow.
-    pub const FIXED: u32 = 8;
-    pub const ALL: u32 = EXACT | WIDE | FIXED;
+    pub(crate) const FIXED: u32 = 8;
+    pub(crate) const ALL: u32 = EXACT | WIDE | FIXED;
 }
 
 /// A Bloom filter.

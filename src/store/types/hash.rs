@@ -36,9 +36,9 @@ const MAX_PACKED_TABLE_BYTES: usize = 8 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashLimits {
     /// `hash-max-listpack-entries`: fields.
-    pub max_listpack_entries: usize,
+    pub(crate) max_listpack_entries: usize,
     /// `hash-max-listpack-value`: bytes of the longest name or value.
-    pub max_listpack_value: usize,
+    pub(crate) max_listpack_value: usize,
 }
 
 impl Default for HashLimits {
@@ -87,13 +87,13 @@ impl Default for Hash {
 
 impl Hash {
     /// An empty hash.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Hash { form: Form::Listpack(Listpack::new(), Reported::Listpack) }
     }
 
     /// Builds a hash from a dumped listpack of alternating names and values; `None` if it is empty, lacks a
     /// value or repeats a name.
-    pub fn from_listpack(listpack: Listpack, limits: HashLimits) -> Option<Self> {
+    pub(crate) fn from_listpack(listpack: Listpack, limits: HashLimits) -> Option<Self> {
         let len = listpack.len();
         if len == 0 || len % 2 == 1 || !listpack.is_unique(1) {
             return None;
@@ -104,7 +104,7 @@ impl Hash {
     }
 
     /// The listpack of a hash with that encoding, for a dump.
-    pub fn as_listpack(&self) -> Option<&Listpack> {
+    pub(crate) fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(listpack, Reported::Listpack) => Some(listpack),
             _ => None,
@@ -118,19 +118,19 @@ impl Hash {
     }
 
     /// Hides exactly the fields that expire at `now_ms` (Unix time in ms) or before.
-    pub fn hide_due(&mut self, now_ms: u64) {
+    pub(crate) fn hide_due(&mut self, now_ms: u64) {
         if let Form::Table(fields) = &mut self.form {
             fields.hide_due(now_ms);
         }
     }
 
     /// Whether any field is hidden.
-    pub fn hides_any(&self) -> bool {
+    pub(crate) fn hides_any(&self) -> bool {
         matches!(&self.form, Form::Table(fields) if fields.hides_any())
     }
 
     /// Number of visible fields.
-    pub fn visible_len(&self) -> usize {
+    pub(crate) fn visible_len(&self) -> usize {
         match &self.form {
             Form::Table(fields) if fields.hides_any() => fields.visible().count(),
             _ => self.len(),
@@ -138,7 +138,7 @@ impl Hash {
     }
 
     /// The visible fields with their values, in the order of [`Hash::iter`].
-    pub fn visible(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
+    pub(crate) fn visible(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
             Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
@@ -147,7 +147,7 @@ impl Hash {
     }
 
     /// Number of fields, including hidden ones.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.len() / 2,
             Form::Table(fields) => fields.table().len(),
@@ -155,7 +155,7 @@ impl Hash {
     }
 
     /// Whether there are no fields.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.is_empty(),
             Form::Table(fields) => fields.table().is_empty(),
@@ -164,14 +164,14 @@ impl Hash {
 
     /// Prefetches the data of one `step` of the lookup of the field with hash `h`; returns false if the hash
     /// is small.
-    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
+    pub(crate) fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Table(fields) = &self.form else { return false };
         fields.table().approach(step, h);
         true
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match self.form {
             Form::Listpack(_, Reported::Listpack) => "listpack",
             Form::Listpack(_, Reported::Table) | Form::Table(_) => "hashtable",
@@ -187,7 +187,7 @@ impl Hash {
     }
 
     /// Allocated bytes. For a large hash this visits every segment of the table.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.byte_len(),
             Form::Table(fields) => size_of::<Fields>() + fields.allocated_bytes(),
@@ -195,7 +195,7 @@ impl Hash {
     }
 
     /// The value of `field`.
-    pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
+    pub(crate) fn get(&self, field: &[u8]) -> Option<Element<'_>> {
         match &self.form {
             Form::Listpack(listpack, _) => Some(listpack.at(find(listpack, field)?.1)),
             Form::Table(fields) => Some(Element::Str(fields.find(field)?.value())),
@@ -203,7 +203,7 @@ impl Hash {
     }
 
     /// Whether the field exists.
-    pub fn contains(&self, field: &[u8]) -> bool {
+    pub(crate) fn contains(&self, field: &[u8]) -> bool {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).is_some(),
             Form::Table(fields) => fields.find(field).is_some(),
@@ -211,17 +211,17 @@ impl Hash {
     }
 
     /// Length of the value of `field` in bytes; 0 if the field does not exist.
-    pub fn value_len(&self, field: &[u8]) -> usize {
+    pub(crate) fn value_len(&self, field: &[u8]) -> usize {
         self.get(field).map_or(0, Element::text_len)
     }
 
     /// Stores a field without an expiry; returns whether it is new.
-    pub fn set(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub(crate) fn set(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         self.store(field, value, limits, false)
     }
 
     /// Stores fields without an expiry, in order; returns how many are new.
-    pub fn set_all<'a>(
+    pub(crate) fn set_all<'a>(
         &mut self,
         pairs: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone,
         limits: HashLimits,
@@ -239,13 +239,13 @@ impl Hash {
     }
 
     /// Stores a field and keeps its existing expiry; returns whether the field is new.
-    pub fn set_keeping_expiry(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub(crate) fn set_keeping_expiry(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         self.store(field, value, limits, true)
     }
 
     /// Replaces the value of a field with the integer that `change` computes from it, and returns that
     /// integer. The field keeps its expiry. If `change` fails, nothing changes.
-    pub fn change_int<E>(
+    pub(crate) fn change_int<E>(
         &mut self,
         field: &[u8],
         limits: HashLimits,
@@ -269,12 +269,12 @@ impl Hash {
     }
 
     /// Stores a field if it does not exist; returns whether it did.
-    pub fn set_if_absent(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub(crate) fn set_if_absent(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         !self.contains(field) && self.store(field, value, limits, false)
     }
 
     /// Removes a field; returns whether it existed.
-    pub fn remove(&mut self, field: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         match &mut self.form {
             Form::Listpack(listpack, _) => {
                 let Some((name, _)) = find(listpack, field) else { return false };
@@ -286,7 +286,7 @@ impl Hash {
     }
 
     /// Converts to a table now if `count` fields that are about to be added would not fit into a listpack.
-    pub fn expect_fields(&mut self, count: usize, limits: HashLimits) {
+    pub(crate) fn expect_fields(&mut self, count: usize, limits: HashLimits) {
         if count > limits.max_listpack_entries {
             self.make_table();
         }
@@ -294,7 +294,7 @@ impl Hash {
 
     /// All fields with their values, including hidden ones: in insertion order for a listpack, in no
     /// particular order for a table.
-    pub fn iter(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
             Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
@@ -304,7 +304,12 @@ impl Hash {
 
     /// Visits at least `count` fields (all of a listpack), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A field that is present during the whole scan is visited exactly once.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, Element<'_>)) -> u64 {
+    pub(crate) fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(Element<'_>, Element<'_>),
+    ) -> u64 {
         match &self.form {
             Form::Listpack(listpack, _) => {
                 Pairs(listpack.iter()).for_each(|(name, value)| visit(name, value));
@@ -320,7 +325,7 @@ impl Hash {
     }
 
     /// A uniformly random field.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, Element<'_>)> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, Element<'_>)> {
         match &self.form {
             Form::Listpack(listpack, _) if listpack.is_empty() => None,
             Form::Listpack(listpack, _) => {
@@ -338,7 +343,7 @@ impl Hash {
 
     /// Visits `count` random fields, possibly with repetitions, until `visit` wants no more; none if the hash
     /// is empty.
-    pub fn random_many(
+    pub(crate) fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -361,7 +366,7 @@ impl Hash {
     }
 
     /// Visits `count` distinct random fields, or all if there are fewer.
-    pub fn sample(
+    pub(crate) fn sample(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -399,7 +404,7 @@ impl Hash {
 
     /// The expiry of `field` as Unix time in ms: `None` if the field does not exist, `Some(None)` if it does
     /// not expire.
-    pub fn expiry(&self, field: &[u8]) -> Option<Option<u64>> {
+    pub(crate) fn expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.find(field).map(Field::expiry_ms),
@@ -436,7 +441,7 @@ impl Hash {
     }
 
     /// [`Hash::expiry`] of any field, including hidden ones.
-    pub fn stored_expiry(&self, field: &[u8]) -> Option<Option<u64>> {
+    pub(crate) fn stored_expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.table().find(field).map(Field::expiry_ms),
@@ -444,7 +449,7 @@ impl Hash {
     }
 
     /// Sets the expiry of `field` (Unix time in ms) or removes it; returns false if the field does not exist.
-    pub fn set_expiry(&mut self, field: &[u8], expiry_ms: Option<u64>) -> bool {
+    pub(crate) fn set_expiry(&mut self, field: &[u8], expiry_ms: Option<u64>) -> bool {
         if !self.contains(field) {
             return false;
         }
@@ -455,7 +460,7 @@ impl Hash {
     }
 
     /// The earliest expiry of any field, as Unix time in ms.
-    pub fn next_expiry(&self) -> Option<u64> {
+    pub(crate) fn next_expiry(&self) -> Option<u64> {
         match &self.form {
             Form::Listpack(..) => None,
             Form::Table(fields) => fields.next_expiry(),
@@ -463,7 +468,7 @@ impl Hash {
     }
 
     /// Whether more than `count` fields, but not all, expire at `now_ms` or before.
-    pub fn has_many_due(&self, now_ms: u64, count: usize) -> bool {
+    pub(crate) fn has_many_due(&self, now_ms: u64, count: usize) -> bool {
         match &self.form {
             Form::Listpack(..) => false,
             Form::Table(fields) => fields.has_many_due(now_ms, count) && !fields.are_all_due(now_ms),
@@ -471,13 +476,13 @@ impl Hash {
     }
 
     /// Whether all fields expire at `now_ms` or before.
-    pub fn are_all_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn are_all_due(&self, now_ms: u64) -> bool {
         matches!(&self.form, Form::Table(fields) if fields.are_all_due(now_ms))
     }
 
     /// Removes up to `limit` fields that expire at `now_ms` or before, earliest first, and passes their names
     /// to `gone`. Returns the number removed.
-    pub fn expire_due(&mut self, now_ms: u64, limit: usize, gone: impl FnMut(&[u8])) -> usize {
+    pub(crate) fn expire_due(&mut self, now_ms: u64, limit: usize, gone: impl FnMut(&[u8])) -> usize {
         match &mut self.form {
             Form::Listpack(..) => 0,
             Form::Table(fields) => fields.expire_due(now_ms, limit, gone),

@@ -20,7 +20,7 @@ const HEADER: usize = 8;
 
 /// A sorted set of `i64`.
 #[derive(Clone)]
-pub struct IntSet {
+pub(crate) struct IntSet {
     bytes: Vec<u8>,
 }
 
@@ -58,22 +58,22 @@ impl Width {
 
 impl IntSet {
     /// An empty set.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         IntSet { bytes: vec![Width::Two as u8, 0, 0, 0, 0, 0, 0, 0] }
     }
 
     /// Reads a set from untrusted bytes; `None` unless [`IntSet::validate`] accepts them.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         IntSet::validate(bytes).then(|| IntSet { bytes: bytes.to_vec() })
     }
 
     /// The serialised set, as in DUMP.
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Whether `bytes` are exactly one well-formed set with at least one member, strictly ascending.
-    pub fn validate(bytes: &[u8]) -> bool {
+    pub(crate) fn validate(bytes: &[u8]) -> bool {
         let Some((&[w0, w1, w2, w3, n0, n1, n2, n3], members)) = bytes.split_first_chunk::<HEADER>() else {
             return false;
         };
@@ -86,17 +86,17 @@ impl IntSet {
     }
 
     /// Number of members.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         u32::from_le_bytes([self.bytes[4], self.bytes[5], self.bytes[6], self.bytes[7]]) as usize
     }
 
     /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.len() == HEADER
     }
 
     /// Adds `member`; returns whether it is new. The owner keeps the number of members below 2^32.
-    pub fn add(&mut self, member: i64) -> bool {
+    pub(crate) fn add(&mut self, member: i64) -> bool {
         if Width::of(member) > self.width() {
             self.widen(member);
             return true;
@@ -113,7 +113,7 @@ impl IntSet {
     }
 
     /// Removes `member`; returns whether it existed.
-    pub fn remove(&mut self, member: i64) -> bool {
+    pub(crate) fn remove(&mut self, member: i64) -> bool {
         let found = self.search(member);
         if let Ok(at) = found {
             self.remove_at(at);
@@ -122,7 +122,7 @@ impl IntSet {
     }
 
     /// Removes and returns the member at `index` in ascending order.
-    pub fn remove_at(&mut self, index: usize) -> Option<i64> {
+    pub(crate) fn remove_at(&mut self, index: usize) -> Option<i64> {
         let member = self.get(index)?;
         let at = self.offset(index);
         self.bytes.drain(at..at + self.width() as usize);
@@ -134,12 +134,12 @@ impl IntSet {
     }
 
     /// Whether `member` is in the set.
-    pub fn contains(&self, member: i64) -> bool {
+    pub(crate) fn contains(&self, member: i64) -> bool {
         Width::of(member) <= self.width() && self.search(member).is_ok()
     }
 
     /// The member at `index` in ascending order.
-    pub fn get(&self, index: usize) -> Option<i64> {
+    pub(crate) fn get(&self, index: usize) -> Option<i64> {
         if index >= self.len() {
             return None;
         }
@@ -148,17 +148,17 @@ impl IntSet {
     }
 
     /// A uniformly random member.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<i64> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<i64> {
         if self.is_empty() { None } else { self.get(rng.usize(..self.len())) }
     }
 
     /// Iterates over the members in ascending order, from either end.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = i64> + ExactSizeIterator + Clone + '_ {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = i64> + ExactSizeIterator + Clone + '_ {
         self.bytes[HEADER..].chunks_exact(self.width() as usize).map(read)
     }
 
     /// Bytes allocated for the block.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.bytes.capacity()
     }
 

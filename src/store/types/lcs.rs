@@ -11,31 +11,31 @@ use crate::memory;
 
 /// A run of bytes of the subsequence that is contiguous in both strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Match {
+pub(crate) struct Match {
     /// Start in the first string.
-    pub a: usize,
+    pub(crate) a: usize,
     /// Start in the second string.
-    pub b: usize,
+    pub(crate) b: usize,
     /// Length in bytes, at least one.
-    pub len: usize,
+    pub(crate) len: usize,
 }
 
 /// The table would exceed the limit or the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooLarge;
+pub(crate) struct TooLarge;
 
 /// The longest common subsequence as a list of matches, from the last to the first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subsequence {
+pub(crate) struct Subsequence {
     /// Total length of the matches in bytes.
-    pub len: usize,
+    pub(crate) len: usize,
     /// The matches, from the last to the first.
-    pub matches: Vec<Match>,
+    pub(crate) matches: Vec<Match>,
 }
 
 impl Subsequence {
     /// Finds the longest common subsequence of `a` and `b` with a table of at most `max_bytes`.
-    pub fn find(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
+    pub(crate) fn find(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
         let width = b.len() + 1;
         let table = Table::fill(a, b, max_bytes)?;
         let mut matches: Vec<Match> = Vec::new();
@@ -59,13 +59,13 @@ impl Subsequence {
     }
 
     /// The bytes of the subsequence; `a` is the first string.
-    pub fn text(&self, a: &[u8]) -> Vec<u8> {
+    pub(crate) fn text(&self, a: &[u8]) -> Vec<u8> {
         self.matches.iter().rev().flat_map(|part| &a[part.a..part.a + part.len]).copied().collect()
     }
 }
 
 /// The length of the longest common subsequence of `a` and `b`, with the same limit as [`Subsequence::find`].
-pub fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLarge> {
+pub(crate) fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLarge> {
     Table::check(a, b, max_bytes)?;
     // One row is enough memory; the limit still bounds the time.
     let mut row = vec![0u32; b.len() + 1];

@@ -29,7 +29,7 @@ const SIZES: [usize; 5] = [4096, 8192, 16_384, 32_768, 65_536];
 pub struct ListLimits {
     /// `list-max-listpack-size`: elements per listpack if positive (0 means 1); -1 to -5 mean 4, 8, 16, 32,
     /// 64 KiB per listpack.
-    pub max_listpack_size: i32,
+    pub(crate) max_listpack_size: i32,
 }
 
 impl Default for ListLimits {
@@ -128,13 +128,16 @@ impl Default for List {
 
 impl List {
     /// An empty list.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         List { form: Form::Listpack(Counted::default()) }
     }
 
     /// Builds a list from the elements of dumped listpacks, which may have any size; `None` if there are no
     /// elements.
-    pub fn from_listpacks(listpacks: impl IntoIterator<Item = Listpack>, limits: ListLimits) -> Option<Self> {
+    pub(crate) fn from_listpacks(
+        listpacks: impl IntoIterator<Item = Listpack>,
+        limits: ListLimits,
+    ) -> Option<Self> {
         let mut quicklist = Quicklist::default();
         for listpack in listpacks {
             quicklist.append_listpack(listpack, limits);
@@ -147,7 +150,7 @@ impl List {
     }
 
     /// The listpacks of the list in order, for a dump.
-    pub fn listpacks(&self) -> impl Iterator<Item = &Listpack> {
+    pub(crate) fn listpacks(&self) -> impl Iterator<Item = &Listpack> {
         (0..).map_while(|nth| self.listpack(nth))
     }
 
@@ -158,7 +161,7 @@ impl List {
     }
 
     /// The listpack of a small list; `None` for a quicklist.
-    pub fn as_listpack(&self) -> Option<&Listpack> {
+    pub(crate) fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(only) => Some(&only.listpack),
             Form::Quicklist(_) => None,
@@ -166,7 +169,7 @@ impl List {
     }
 
     /// Number of elements.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.form {
             Form::Listpack(only) => only.len,
             Form::Quicklist(quicklist) => quicklist.len(),
@@ -174,12 +177,12 @@ impl List {
     }
 
     /// Whether there are no elements.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match self.form {
             Form::Listpack(_) => "listpack",
             Form::Quicklist(_) => "quicklist",
@@ -187,7 +190,7 @@ impl List {
     }
 
     /// Allocated bytes, in constant time.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         match &self.form {
             Form::Listpack(only) => only.listpack.byte_len(),
             Form::Quicklist(quicklist) => size_of::<Quicklist>() + quicklist.allocated_bytes(),
@@ -196,26 +199,26 @@ impl List {
 
     /// Converts an index, which counts from the end if negative, to an index from the front; `None` if there
     /// is no such element.
-    pub fn resolve(&self, index: i64) -> Option<usize> {
+    pub(crate) fn resolve(&self, index: i64) -> Option<usize> {
         let len = self.len();
         let from_front = if index < 0 { index.checked_add_unsigned(len as u64)? } else { index };
         usize::try_from(from_front).ok().filter(|&index| index < len)
     }
 
     /// The element at `index`; negative indexes count from the end.
-    pub fn get(&self, index: i64) -> Option<Element<'_>> {
+    pub(crate) fn get(&self, index: i64) -> Option<Element<'_>> {
         let (listpack, position) = self.locate(self.resolve(index)?);
         Some(self.listpack(listpack)?.at(position))
     }
 
     /// Iterates over all elements from front to back.
-    pub fn iter(&self) -> Iter<'_> {
+    pub(crate) fn iter(&self) -> Iter<'_> {
         self.iter_from(0, End::Back)
     }
 
     /// Iterates from the element at `index`, counted from the front, towards `end`. Empty if there is no such
     /// element.
-    pub fn iter_from(&self, index: usize, end: End) -> Iter<'_> {
+    pub(crate) fn iter_from(&self, index: usize, end: End) -> Iter<'_> {
         let none = Iter { list: self, next: None, current: listpack::Iter::default(), toward: end };
         if index >= self.len() {
             return none;
@@ -231,7 +234,7 @@ impl List {
 
     /// Visits the existing elements of `range` in order. An iterator takes twice the instructions: it can go
     /// in either direction and has to check for each element which listpack it is in.
-    pub fn visit(&self, range: Range<usize>, mut visit: impl FnMut(Element<'_>)) {
+    pub(crate) fn visit(&self, range: Range<usize>, mut visit: impl FnMut(Element<'_>)) {
         let mut left = range.len();
         if range.start >= self.len() {
             return;
@@ -254,7 +257,7 @@ impl List {
     /// The indexes of elements equal to `value`, as in LPOS. `rank` 1 starts at the first match, 2 at the
     /// second; negative ranks search from the end. Returns at most `most` indexes and compares at most
     /// `compared` elements.
-    pub fn positions(&self, value: &[u8], rank: i64, most: usize, compared: usize) -> Vec<usize> {
+    pub(crate) fn positions(&self, value: &[u8], rank: i64, most: usize, compared: usize) -> Vec<usize> {
         let needle = Needle::new(value);
         let last = self.len().saturating_sub(1);
         let (from, toward) = if rank < 0 { (last, End::Front) } else { (0, End::Back) };
@@ -270,10 +273,10 @@ impl List {
     }
 
     /// Maximum size of an element in bytes.
-    pub const MAX_ELEMENT_BYTES: usize = Listpack::MAX_BYTES - 64;
+    pub(crate) const MAX_ELEMENT_BYTES: usize = Listpack::MAX_BYTES - 64;
 
     /// Pushes `values` one after the other at `end`.
-    pub fn push<'a, I>(&mut self, end: End, values: I, limits: ListLimits)
+    pub(crate) fn push<'a, I>(&mut self, end: End, values: I, limits: ListLimits)
     where
         I: IntoIterator<Item = &'a [u8]>,
         I::IntoIter: Clone,
@@ -290,7 +293,12 @@ impl List {
     }
 
     /// Removes the element at `end` after passing it to `read`; `None` if the list is empty.
-    pub fn pop<R>(&mut self, end: End, limits: ListLimits, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    pub(crate) fn pop<R>(
+        &mut self,
+        end: End,
+        limits: ListLimits,
+        read: impl FnOnce(Element<'_>) -> R,
+    ) -> Option<R> {
         let result = match &mut self.form {
             Form::Listpack(only) => only.edit(|listpack| pop(listpack, end, read))?,
             Form::Quicklist(quicklist) => quicklist.pop(end, read)?,
@@ -300,7 +308,7 @@ impl List {
     }
 
     /// Replaces the element at `index` (negative indexes count from the end); returns false if there is none.
-    pub fn set(&mut self, index: i64, value: &[u8], limits: ListLimits) -> bool {
+    pub(crate) fn set(&mut self, index: i64, value: &[u8], limits: ListLimits) -> bool {
         let Some(index) = self.resolve(index) else { return false };
         self.make_room(value.len(), 1, limits);
         let (nth, position) = self.locate(index);
@@ -313,18 +321,18 @@ impl List {
     }
 
     /// Inserts `value` before the first element equal to `pivot`; returns false if there is none.
-    pub fn insert_before(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
+    pub(crate) fn insert_before(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
         self.insert(pivot, value, false, limits)
     }
 
     /// Inserts `value` after the first element equal to `pivot`; returns false if there is none.
-    pub fn insert_after(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
+    pub(crate) fn insert_after(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
         self.insert(pivot, value, true, limits)
     }
 
     /// Removes elements equal to `value`: the first `count` if positive, the last `-count` if negative, all
     /// if 0. Returns the number removed.
-    pub fn remove(&mut self, count: i64, value: &[u8], limits: ListLimits) -> usize {
+    pub(crate) fn remove(&mut self, count: i64, value: &[u8], limits: ListLimits) -> usize {
         let needle = Needle::new(value);
         let end = if count < 0 { End::Back } else { End::Front };
         let most = match count {
@@ -342,7 +350,7 @@ impl List {
     }
 
     /// Removes all elements except those with indexes in `range`, counted from the front.
-    pub fn trim(&mut self, range: Range<usize>, limits: ListLimits) {
+    pub(crate) fn trim(&mut self, range: Range<usize>, limits: ListLimits) {
         let len = self.len();
         let end = range.end.min(len);
         let start = range.start.min(end);

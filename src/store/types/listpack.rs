@@ -26,8 +26,8 @@ mod spliced;
 mod tests;
 mod walk;
 
-pub use draft::Draft;
-pub use entry::{Element, Needle};
+pub(crate) use draft::Draft;
+pub(crate) use entry::{Element, Needle};
 pub(crate) use spliced::Spliced;
 
 use super::block::Block;
@@ -45,7 +45,7 @@ const UNCOUNTED: u16 = u16::MAX;
 
 /// A sequence of elements in one block of memory.
 #[derive(Clone)]
-pub struct Listpack {
+pub(crate) struct Listpack {
     /// Invariant: a valid listpack with every entry in its shortest encoding, and nothing after it.
     bytes: Block,
 }
@@ -65,18 +65,18 @@ impl std::fmt::Debug for Listpack {
 impl Listpack {
     /// Maximum size of a listpack in bytes: 1 GiB, as in Redis. Callers check [`Listpack::fits`] before an
     /// insertion that could exceed it.
-    pub const MAX_BYTES: usize = Block::MAX;
+    pub(crate) const MAX_BYTES: usize = Block::MAX;
 
     /// Bytes of a listpack without elements.
-    pub const EMPTY_BYTES: usize = HEADER + 1;
+    pub(crate) const EMPTY_BYTES: usize = HEADER + 1;
 
     /// An empty listpack.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Listpack { bytes: Block::of(&[0, 0, 0, 0, 0, 0, END]) }
     }
 
     /// Builds a listpack of `elements` with a single allocation.
-    pub fn of<'a, E: Into<Element<'a>>>(elements: impl IntoIterator<Item = E>) -> Self {
+    pub(crate) fn of<'a, E: Into<Element<'a>>>(elements: impl IntoIterator<Item = E>) -> Self {
         let mut draft = Draft::new(0);
         elements.into_iter().for_each(|element| draft.push(element));
         draft.finish()
@@ -84,7 +84,7 @@ impl Listpack {
 
     /// Reads a listpack from untrusted bytes; `None` unless [`Listpack::validate`] accepts them. Entries that
     /// are not in their shortest encoding are re-encoded.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let is_shortest = Listpack::check(bytes)?;
         let listpack = Listpack { bytes: Block::of(bytes) };
         Some(if is_shortest { listpack } else { Listpack::of(&listpack) })
@@ -92,18 +92,18 @@ impl Listpack {
 
     /// The address of the block. Does not access the block.
     #[inline]
-    pub fn start(&self) -> *const u8 {
+    pub(crate) fn start(&self) -> *const u8 {
         self.bytes.start()
     }
 
     /// The serialised listpack, as in DUMP.
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Whether `bytes` are exactly one well-formed listpack: all entries complete, all lengths consistent,
     /// the count correct. Reads each entry once.
-    pub fn validate(bytes: &[u8]) -> bool {
+    pub(crate) fn validate(bytes: &[u8]) -> bool {
         Listpack::check(bytes).is_some()
     }
 
@@ -130,7 +130,7 @@ impl Listpack {
     }
 
     /// Whether the elements are unique; skips `skip` elements after each, as [`Listpack::find`] does.
-    pub fn is_unique(&self, skip: usize) -> bool {
+    pub(crate) fn is_unique(&self, skip: usize) -> bool {
         let mut seen = HashSet::with_capacity_and_hasher(self.len() / (skip + 1), ahash::RandomState::new());
         let mut elements = self.iter().step_by(skip + 1);
         elements.all(|element| seen.insert(element))
@@ -138,7 +138,7 @@ impl Listpack {
 
     /// Number of elements. Walks the listpack if it has held 65535 elements or more, because the header
     /// cannot store such counts.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self.count() {
             UNCOUNTED => self.positions_from(HEADER).count(),
             count => usize::from(count),
@@ -146,17 +146,17 @@ impl Listpack {
     }
 
     /// Whether there are no elements.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.len() == Listpack::EMPTY_BYTES
     }
 
     /// Size of the block in bytes, including header and end byte.
-    pub fn byte_len(&self) -> usize {
+    pub(crate) fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
     /// Whether elements with `more` bytes of text in total can be added within [`Listpack::MAX_BYTES`].
-    pub fn fits(&self, more: usize) -> bool {
+    pub(crate) fn fits(&self, more: usize) -> bool {
         // Encoding and back length add at most ten bytes to a text.
         self.bytes.len().saturating_add(more).saturating_add(10) <= Listpack::MAX_BYTES
     }
@@ -164,34 +164,34 @@ impl Listpack {
     // Positions.
 
     /// Position of the first element.
-    pub fn first(&self) -> Option<usize> {
+    pub(crate) fn first(&self) -> Option<usize> {
         (!self.is_empty()).then_some(HEADER)
     }
 
     /// Position of the last element.
-    pub fn last(&self) -> Option<usize> {
+    pub(crate) fn last(&self) -> Option<usize> {
         self.prev(self.end())
     }
 
     /// The end of the element at `position`: the position of the next element, or the end of the listpack.
     #[inline]
-    pub fn end_of(&self, position: usize) -> usize {
+    pub(crate) fn end_of(&self, position: usize) -> usize {
         entry_end(&self.bytes, position)
     }
 
     /// Whether `position` is the end of the listpack, where an insertion appends.
-    pub fn is_end(&self, position: usize) -> bool {
+    pub(crate) fn is_end(&self, position: usize) -> bool {
         position == self.end()
     }
 
     /// Position of the next element.
-    pub fn next(&self, position: usize) -> Option<usize> {
+    pub(crate) fn next(&self, position: usize) -> Option<usize> {
         let next = self.end_of(position);
         (next < self.end()).then_some(next)
     }
 
     /// Position of the previous element.
-    pub fn prev(&self, position: usize) -> Option<usize> {
+    pub(crate) fn prev(&self, position: usize) -> Option<usize> {
         (position > HEADER).then(|| {
             let len = read_backlen(&self.bytes, position).expect("a listpack's own back length");
             position - len - backlen_size(len)
@@ -199,7 +199,7 @@ impl Listpack {
     }
 
     /// Position of the element at `index`; negative indexes count from the end, -1 being the last.
-    pub fn seek(&self, index: isize) -> Option<usize> {
+    pub(crate) fn seek(&self, index: isize) -> Option<usize> {
         let steps = if index < 0 { -(index + 1) } else { index } as usize;
         let (mut steps, mut backward) = (steps, index < 0);
         if self.count() != UNCOUNTED {
@@ -224,62 +224,66 @@ impl Listpack {
 
     /// The element at `position`.
     #[inline]
-    pub fn at(&self, position: usize) -> Element<'_> {
+    pub(crate) fn at(&self, position: usize) -> Element<'_> {
         decode(&self.bytes, position).0
     }
 
     /// The element at `index`; negative indexes count from the end.
-    pub fn get(&self, index: isize) -> Option<Element<'_>> {
+    pub(crate) fn get(&self, index: isize) -> Option<Element<'_>> {
         self.seek(index).map(|position| self.at(position))
     }
 
     /// Iterates over the elements, from either end.
-    pub fn iter(&self) -> Iter<'_> {
+    pub(crate) fn iter(&self) -> Iter<'_> {
         Iter { bytes: &self.bytes, front: HEADER, back: self.end() }
     }
 
     /// Iterates over the elements from `position` on, from either end.
     #[inline]
-    pub fn iter_from(&self, position: usize) -> Iter<'_> {
+    pub(crate) fn iter_from(&self, position: usize) -> Iter<'_> {
         Iter { bytes: &self.bytes, front: position, back: self.end() }
     }
 
     /// Iterates over the elements up to and including the one at `position`, from either end.
-    pub fn iter_through(&self, position: usize) -> Iter<'_> {
+    pub(crate) fn iter_through(&self, position: usize) -> Iter<'_> {
         Iter { bytes: &self.bytes, front: HEADER, back: self.end_of(position) }
     }
 
     /// Position of the first element equal to `text`, searching from the element at `from`. After each
     /// comparison, `skip` elements are skipped: 1 for the fields of a hash.
-    pub fn find(&self, text: &[u8], from: usize, skip: usize) -> Option<usize> {
+    pub(crate) fn find(&self, text: &[u8], from: usize, skip: usize) -> Option<usize> {
         walk::find(self.entries(), from, &Needle::new(text), skip).map(|(position, _)| position)
     }
 
     /// Position and index of the first element equal to `text`.
-    pub fn locate(&self, text: &[u8]) -> Option<(usize, usize)> {
+    pub(crate) fn locate(&self, text: &[u8]) -> Option<(usize, usize)> {
         walk::find(self.entries(), HEADER, &Needle::new(text), 0)
     }
 
     /// The position `count` elements after `from`; the end of the listpack if there are fewer.
-    pub fn pass(&self, from: usize, count: usize) -> usize {
+    pub(crate) fn pass(&self, from: usize, count: usize) -> usize {
         walk::pass(self.entries(), from, count)
     }
 
     /// The end of the listpack, where an insertion appends.
-    pub fn end(&self) -> usize {
+    pub(crate) fn end(&self) -> usize {
         self.bytes.len() - 1
     }
 
     // Changes.
 
     /// Appends an element.
-    pub fn push_back<'a>(&mut self, element: impl Into<Element<'a>>) {
+    pub(crate) fn push_back<'a>(&mut self, element: impl Into<Element<'a>>) {
         self.splice(self.end(), 0, Encoded::new(element.into()));
         self.count_changed(1);
     }
 
     /// Appends two elements with one resize.
-    pub fn push_back_pair<'a>(&mut self, first: impl Into<Element<'a>>, second: impl Into<Element<'a>>) {
+    pub(crate) fn push_back_pair<'a>(
+        &mut self,
+        first: impl Into<Element<'a>>,
+        second: impl Into<Element<'a>>,
+    ) {
         let position = self.end();
         let (first, second) = (Encoded::new(first.into()), Encoded::new(second.into()));
         let middle = position + first.packed_len();
@@ -291,7 +295,7 @@ impl Listpack {
     }
 
     /// Appends elements with one resize.
-    pub fn push_back_all<'a>(&mut self, elements: impl IntoIterator<Item = Element<'a>>) {
+    pub(crate) fn push_back_all<'a>(&mut self, elements: impl IntoIterator<Item = Element<'a>>) {
         let encoded: SmallVec<[Encoded<'a>; 16]> = elements.into_iter().map(Encoded::new).collect();
         let mut at = self.end();
         self.resize_span(at, 0, encoded.iter().map(Encoded::packed_len).sum());
@@ -304,39 +308,32 @@ impl Listpack {
     }
 
     /// Prepends an element.
-    pub fn push_front<'a>(&mut self, element: impl Into<Element<'a>>) {
+    pub(crate) fn push_front<'a>(&mut self, element: impl Into<Element<'a>>) {
         self.splice(HEADER, 0, Encoded::new(element.into()));
         self.count_changed(1);
     }
 
     /// Inserts an element before the one at `position` (or appends it at the end position). The new element
     /// is then at `position`.
-    pub fn insert_before<'a>(&mut self, position: usize, element: impl Into<Element<'a>>) {
+    pub(crate) fn insert_before<'a>(&mut self, position: usize, element: impl Into<Element<'a>>) {
         self.splice(position, 0, Encoded::new(element.into()));
         self.count_changed(1);
     }
 
-    /// Inserts an element after the one at `position`; returns its position.
-    pub fn insert_after<'a>(&mut self, position: usize, element: impl Into<Element<'a>>) -> usize {
-        let after = self.end_of(position);
-        self.insert_before(after, element);
-        after
-    }
-
     /// Replaces the element at `position`; the new element has the same position.
-    pub fn replace<'a>(&mut self, position: usize, element: impl Into<Element<'a>>) {
+    pub(crate) fn replace<'a>(&mut self, position: usize, element: impl Into<Element<'a>>) {
         let old = self.end_of(position) - position;
         self.splice(position, old, Encoded::new(element.into()));
     }
 
     /// Removes the element at `position`; returns the position of the next one.
-    pub fn remove(&mut self, position: usize) -> Option<usize> {
+    pub(crate) fn remove(&mut self, position: usize) -> Option<usize> {
         self.remove_at(position, 1);
         (position < self.end()).then_some(position)
     }
 
     /// Removes up to `count` elements from `position` on; returns the number removed.
-    pub fn remove_at(&mut self, position: usize, count: usize) -> usize {
+    pub(crate) fn remove_at(&mut self, position: usize, count: usize) -> usize {
         let (mut stop, mut removed) = (position, 0);
         while removed < count && stop < self.end() {
             stop = self.end_of(stop);
@@ -349,7 +346,7 @@ impl Listpack {
 
     /// Removes up to `count` elements from `index` on (negative indexes count from the end); returns the
     /// number removed.
-    pub fn remove_range(&mut self, index: isize, count: usize) -> usize {
+    pub(crate) fn remove_range(&mut self, index: isize, count: usize) -> usize {
         match self.seek(index) {
             Some(position) => self.remove_at(position, count),
             None => 0,
@@ -357,7 +354,7 @@ impl Listpack {
     }
 
     /// Keeps only the elements that `keep` accepts, in one pass; returns the number removed.
-    pub fn retain(&mut self, mut keep: impl FnMut(Element<'_>) -> bool) -> usize {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Element<'_>) -> bool) -> usize {
         let (mut read, mut write, mut removed) = (HEADER, HEADER, 0);
         while read < self.end() {
             let (element, next) = decode(&self.bytes, read);
@@ -380,7 +377,7 @@ impl Listpack {
     }
 
     /// Removes the element at `position` and all after it, and returns them.
-    pub fn split_off(&mut self, position: usize) -> Listpack {
+    pub(crate) fn split_off(&mut self, position: usize) -> Listpack {
         let moved = self.positions_from(position).count();
         // The bytes before `position` leave room for the header.
         let mut tail = Listpack { bytes: Block::of(&self.bytes[position - HEADER..]) };
@@ -395,7 +392,7 @@ impl Listpack {
     }
 
     /// Appends the elements of `other`.
-    pub fn append(&mut self, other: &Listpack) {
+    pub(crate) fn append(&mut self, other: &Listpack) {
         let entries = &other.bytes[HEADER..other.end()];
         let at = self.end();
         self.resize_span(at, 0, entries.len());
@@ -473,7 +470,7 @@ impl<'p> IntoIterator for &'p Listpack {
 
 /// Iterator over the elements of a listpack, from either end.
 #[derive(Clone, Default)]
-pub struct Iter<'p> {
+pub(crate) struct Iter<'p> {
     bytes: &'p [u8],
     /// Position of the next element from the front.
     front: usize,
@@ -483,7 +480,7 @@ pub struct Iter<'p> {
 
 impl Iter<'_> {
     /// The position of the next element from the front.
-    pub fn front(&self) -> usize {
+    pub(crate) fn front(&self) -> usize {
         self.front
     }
 }

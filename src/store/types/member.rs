@@ -32,7 +32,7 @@ pub struct Member<H: Copy> {
 
 /// A second reference to the bytes of a [`Member`]. Points at their length.
 #[derive(Clone, Copy)]
-pub struct MemberRef(NonNull<u8>);
+pub(crate) struct MemberRef(NonNull<u8>);
 
 // SAFETY: a member owns its allocation, as a box would.
 unsafe impl<H: Copy + Send> Send for Member<H> {}
@@ -45,7 +45,7 @@ unsafe impl Sync for MemberRef {}
 
 impl<H: Copy> Member<H> {
     /// Copies `head` and `bytes` into a new allocation.
-    pub fn new(head: H, bytes: &[u8]) -> Self {
+    pub(crate) fn new(head: H, bytes: &[u8]) -> Self {
         let layout = Self::layout(bytes.len());
         // SAFETY: the length makes the layout's size at least one.
         let start = unsafe { alloc(layout) };
@@ -71,26 +71,26 @@ impl<H: Copy> Member<H> {
 
     /// The head: data belonging to the member.
     #[inline]
-    pub fn head(&self) -> H {
+    pub(crate) fn head(&self) -> H {
         // SAFETY: `new` wrote it.
         unsafe { self.start.cast::<H>().read() }
     }
 
     /// Replaces the head.
-    pub fn set_head(&mut self, head: H) {
+    pub(crate) fn set_head(&mut self, head: H) {
         // SAFETY: as `head`, and references from `bytes` and of `MemberRef` never reach into the head.
         unsafe { self.start.cast::<H>().write(head) }
     }
 
     /// The bytes of the member.
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: this borrow of the owner keeps the allocation alive.
         unsafe { read(self.alias().0) }
     }
 
     /// Size of the allocation in bytes.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         Self::layout(self.bytes().len()).size()
     }
 
@@ -99,7 +99,7 @@ impl<H: Copy> Member<H> {
     /// # Safety
     /// The reference must not be read after the owner is dropped.
     #[inline]
-    pub unsafe fn alias(&self) -> MemberRef {
+    pub(crate) unsafe fn alias(&self) -> MemberRef {
         // SAFETY: the length lies behind the head, within the allocation.
         MemberRef(unsafe { self.start.add(size_of::<H>()) })
     }
@@ -144,7 +144,7 @@ impl<H: Copy> Keyed for Member<H> {
 impl MemberRef {
     /// The bytes of the member.
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: the caller of `alias` promised that the owner is alive.
         unsafe { read(self.0) }
     }

@@ -1,26 +1,25 @@
 //! The values a key can hold.
 
-pub mod bits;
+pub(crate) mod bits;
 mod block;
 pub(crate) mod bloom;
-pub mod geohash;
-pub mod hash;
-pub mod hyperloglog;
-pub mod intset;
-#[doc(hidden)]
+pub(crate) mod geohash;
+pub(crate) mod hash;
+pub(crate) mod hyperloglog;
+pub(crate) mod intset;
 pub mod json;
-pub mod lcs;
+pub(crate) mod lcs;
 pub mod list;
-pub mod listpack;
+pub(crate) mod listpack;
 mod member;
-pub mod set;
-pub mod stream;
-pub mod zset;
+pub(crate) mod set;
+pub(crate) mod stream;
+pub(crate) mod zset;
 
 use std::ops::Range;
 
 /// The elements from `start` to `stop`, both inclusive, of `len` ones. Negative indexes count from the end.
-pub fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
+pub(crate) fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
     let len = len as i64;
     let from_start = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
     let start = from_start(start).clamp(0, len);
@@ -30,7 +29,7 @@ pub fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
 
 /// Like [`index_range`], but for bytes and bits of strings, where an `end` before the first one means the
 /// first, as in Redis.
-pub fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
+pub(crate) fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
     index_range(len, start, end.max(-(len as i64)))
 }
 
@@ -38,13 +37,13 @@ pub fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     /// Of lists.
-    pub list: list::ListLimits,
+    pub(crate) list: list::ListLimits,
     /// Of hashes.
-    pub hash: hash::HashLimits,
+    pub(crate) hash: hash::HashLimits,
     /// Of sets.
-    pub set: set::SetLimits,
+    pub(crate) set: set::SetLimits,
     /// Of sorted sets.
-    pub zset: zset::ZSetLimits,
+    pub(crate) zset: zset::ZSetLimits,
 }
 
 #[cfg(test)]

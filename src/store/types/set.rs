@@ -28,11 +28,11 @@ const MAX_INTS: usize = 1 << 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetLimits {
     /// `set-max-intset-entries`: members, all of them integers.
-    pub max_intset_entries: usize,
+    pub(crate) max_intset_entries: usize,
     /// `set-max-listpack-entries`: members.
-    pub max_listpack_entries: usize,
+    pub(crate) max_listpack_entries: usize,
     /// `set-max-listpack-value`: bytes of the longest member.
-    pub max_listpack_value: usize,
+    pub(crate) max_listpack_value: usize,
 }
 
 impl Default for SetLimits {
@@ -77,13 +77,13 @@ impl std::fmt::Debug for Set {
 
 impl Set {
     /// An empty set with the encoding `intset`.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Set { form: Form::Ints(IntSet::new()) }
     }
 
     /// An empty set in the encoding suited to `count` members that are about to be added, `first` being one
     /// of them.
-    pub fn for_members(first: &[u8], count: usize, limits: SetLimits) -> Self {
+    pub(crate) fn for_members(first: &[u8], count: usize, limits: SetLimits) -> Self {
         let form = if count <= limits.max_intset_entries && parse_i64(first).is_some() {
             Form::Ints(IntSet::new())
         } else if count <= limits.max_listpack_entries {
@@ -95,14 +95,14 @@ impl Set {
     }
 
     /// Builds a set from a dumped intset; `None` if it is empty.
-    pub fn from_intset(ints: IntSet, limits: SetLimits) -> Option<Self> {
+    pub(crate) fn from_intset(ints: IntSet, limits: SetLimits) -> Option<Self> {
         let mut set = Set { form: Form::Ints(ints) };
         set.widen_if_long(limits);
         (!set.is_empty()).then_some(set)
     }
 
     /// Builds a set from a dumped listpack of members; `None` if it is empty or repeats a member.
-    pub fn from_listpack(listpack: Listpack, limits: SetLimits) -> Option<Self> {
+    pub(crate) fn from_listpack(listpack: Listpack, limits: SetLimits) -> Option<Self> {
         if listpack.is_empty() || !listpack.is_unique(0) {
             return None;
         }
@@ -113,7 +113,7 @@ impl Set {
     }
 
     /// The intset, if the set has this encoding, for a dump.
-    pub fn as_intset(&self) -> Option<&IntSet> {
+    pub(crate) fn as_intset(&self) -> Option<&IntSet> {
         match &self.form {
             Form::Ints(ints) => Some(ints),
             _ => None,
@@ -121,7 +121,7 @@ impl Set {
     }
 
     /// The listpack, if the set has this encoding, for a dump.
-    pub fn as_listpack(&self) -> Option<&Listpack> {
+    pub(crate) fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(listpack) => Some(listpack),
             _ => None,
@@ -130,14 +130,14 @@ impl Set {
 
     /// Prefetches the data of one `step` of the lookup of the member with hash `h`; returns false unless the
     /// set is a table.
-    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
+    pub(crate) fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Table(members) = &self.form else { return false };
         members.table.approach(step, h);
         true
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match self.form {
             Form::Ints(_) => "intset",
             Form::Listpack(_) => "listpack",
@@ -146,7 +146,7 @@ impl Set {
     }
 
     /// Number of members.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.form {
             Form::Ints(ints) => ints.len(),
             Form::Listpack(listpack) => listpack.len(),
@@ -155,7 +155,7 @@ impl Set {
     }
 
     /// Whether there are no members.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match &self.form {
             Form::Ints(ints) => ints.is_empty(),
             Form::Listpack(listpack) => listpack.is_empty(),
@@ -170,7 +170,7 @@ impl Set {
     }
 
     /// Allocated bytes. For a table this visits every segment.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         match &self.form {
             Form::Ints(ints) => ints.allocated_bytes(),
             Form::Listpack(listpack) => listpack.byte_len(),
@@ -181,7 +181,7 @@ impl Set {
     // One member.
 
     /// Adds a member; returns whether it is new.
-    pub fn add<'a>(&mut self, member: impl Into<Element<'a>>, limits: SetLimits) -> bool {
+    pub(crate) fn add<'a>(&mut self, member: impl Into<Element<'a>>, limits: SetLimits) -> bool {
         let member = member.into();
         match &mut self.form {
             Form::Ints(ints) => match member.int() {
@@ -216,7 +216,7 @@ impl Set {
     }
 
     /// Removes a member; returns whether it existed.
-    pub fn remove<'a>(&mut self, member: impl Into<Element<'a>>) -> bool {
+    pub(crate) fn remove<'a>(&mut self, member: impl Into<Element<'a>>) -> bool {
         let member = member.into();
         match &mut self.form {
             Form::Ints(ints) => member.int().is_some_and(|int| ints.remove(int)),
@@ -232,7 +232,7 @@ impl Set {
     }
 
     /// Whether the set contains `member`.
-    pub fn contains<'a>(&self, member: impl Into<Element<'a>>) -> bool {
+    pub(crate) fn contains<'a>(&self, member: impl Into<Element<'a>>) -> bool {
         let member = member.into();
         match &self.form {
             Form::Ints(ints) => member.int().is_some_and(|int| ints.contains(int)),
@@ -245,7 +245,7 @@ impl Set {
 
     /// Iterates over the members: ascending for an intset, in insertion order for a listpack, in no
     /// particular order for a table.
-    pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Element<'_>> {
         let (ints, listpack, members) = match &self.form {
             Form::Ints(ints) => (Some(ints), None, None),
             Form::Listpack(listpack) => (None, Some(listpack), None),
@@ -258,7 +258,7 @@ impl Set {
 
     /// Visits at least `count` members (all of a small set), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A member that is present during the whole scan is visited exactly once.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>)) -> u64 {
         match &self.form {
             Form::Table(members) => members.table.scan(cursor, count, |member| visit(element(member))),
             _ => {
@@ -289,7 +289,7 @@ impl Set {
     // Random members.
 
     /// A uniformly random member.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<Element<'_>> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<Element<'_>> {
         match &self.form {
             Form::Ints(ints) => ints.random(rng).map(Element::Int),
             Form::Listpack(listpack) if listpack.is_empty() => None,
@@ -300,7 +300,7 @@ impl Set {
 
     /// Visits `count` random members, possibly with repetitions, until `visit` wants no more; none if the set
     /// is empty.
-    pub fn random_many(
+    pub(crate) fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -321,7 +321,7 @@ impl Set {
     }
 
     /// Visits `count` distinct random members, or all if there are fewer.
-    pub fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>)) {
+    pub(crate) fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>)) {
         let len = self.len();
         if let Form::Table(members) = &self.form
             && count < len / 3
@@ -354,7 +354,7 @@ impl Set {
 
     /// Converts to a table now if `count` members that are about to be added would not fit into the current
     /// encoding.
-    pub fn expect_members(&mut self, count: usize, limits: SetLimits) {
+    pub(crate) fn expect_members(&mut self, count: usize, limits: SetLimits) {
         let most = match self.form {
             Form::Ints(_) => limits.max_intset_entries,
             Form::Listpack(_) => limits.max_listpack_entries,
@@ -367,7 +367,7 @@ impl Set {
 
     /// Converts back to an intset if all members are integers and their number is within the limit. For newly
     /// computed results.
-    pub fn compact_ints(&mut self, limits: SetLimits) {
+    pub(crate) fn compact_ints(&mut self, limits: SetLimits) {
         if matches!(self.form, Form::Ints(_)) || self.len() > limits.max_intset_entries.min(MAX_INTS) {
             return;
         }

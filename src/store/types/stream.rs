@@ -16,11 +16,11 @@ mod progress;
 mod tests;
 
 pub(crate) use checkpoint::Checkpoint;
+pub use group::Group;
 pub(crate) use group::LoosePending;
-pub use group::{Consumer, Group, Pending};
 pub(crate) use loose::LooseNode;
-pub use node::Pairs;
-pub use producers::Producers;
+pub(crate) use node::Pairs;
+pub(crate) use producers::Producers;
 
 use super::listpack::Listpack;
 use crate::ordered::{ColdSort, CollectTree};
@@ -40,20 +40,20 @@ const SAMPLES: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
     /// Normally Unix time in ms.
-    pub ms: u64,
+    pub(crate) ms: u64,
     /// Sequence number that distinguishes entries of the same ms.
-    pub seq: u64,
+    pub(crate) seq: u64,
 }
 
 impl StreamId {
     /// The smallest id, which no entry can have.
-    pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
+    pub(crate) const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     /// The greatest id.
-    pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
+    pub(crate) const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
     /// Parses `ms` or `ms-seq`; `seq` is the default for a missing sequence number. Fails for texts longer
     /// than 127 bytes.
-    pub fn parse(text: &[u8], seq: u64) -> Option<StreamId> {
+    pub(crate) fn parse(text: &[u8], seq: u64) -> Option<StreamId> {
         let number = crate::text::number::parse_u64_as_c;
         if text.len() > 127 {
             return None;
@@ -66,7 +66,7 @@ impl StreamId {
 
     /// The id as clients see it, `ms-seq`.
     #[inline]
-    pub fn spelled(self) -> SmallVec<[u8; 48]> {
+    pub(crate) fn spelled(self) -> SmallVec<[u8; 48]> {
         let mut number = itoa::Buffer::new();
         let mut text = SmallVec::from_slice(number.format(self.ms).as_bytes());
         text.push(b'-');
@@ -75,7 +75,7 @@ impl StreamId {
     }
 
     /// The next id.
-    pub fn next(self) -> Option<StreamId> {
+    pub(crate) fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => self.ms.checked_add(1).map(|ms| StreamId { ms, seq: 0 }),
@@ -83,7 +83,7 @@ impl StreamId {
     }
 
     /// The previous id.
-    pub fn prev(self) -> Option<StreamId> {
+    pub(crate) fn prev(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => self.ms.checked_sub(1).map(|ms| StreamId { ms, seq: u64::MAX }),
@@ -111,9 +111,9 @@ impl fmt::Display for StreamId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamLimits {
     /// `stream-node-max-bytes`; 0 means no limit.
-    pub max_bytes: usize,
+    pub(crate) max_bytes: usize,
     /// `stream-node-max-entries`; 0 means no limit.
-    pub max_entries: usize,
+    pub(crate) max_entries: usize,
 }
 
 impl Default for StreamLimits {
@@ -124,7 +124,7 @@ impl Default for StreamLimits {
 
 /// The entries that a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub(crate) enum Keep {
     /// At most this many of the newest entries.
     Newest(u64),
     /// The entries from this id on.
@@ -134,7 +134,7 @@ pub enum Keep {
 /// What deleting an entry does about the consumer groups that still refer to it: those it is pending in, and
 /// those it was not delivered to yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum References {
+pub(crate) enum References {
     /// It stays pending there.
     #[default]
     Keep,
@@ -147,9 +147,9 @@ pub enum References {
 /// An entry as returned by a range query.
 pub struct Entry<'s> {
     /// The id of the entry.
-    pub id: StreamId,
+    pub(crate) id: StreamId,
     /// The fields and their values.
-    pub pairs: Pairs<'s>,
+    pub(crate) pairs: Pairs<'s>,
 }
 
 /// Entries ordered by id, with their consumer groups.
@@ -158,25 +158,26 @@ pub struct Stream {
     nodes: VecDeque<Node>,
     len: u64,
     /// The greatest id the stream has had.
-    pub last_id: StreamId,
+    pub(crate) last_id: StreamId,
     /// The greatest id of a deleted entry.
-    pub max_deleted_id: StreamId,
+    pub(crate) max_deleted_id: StreamId,
     /// Number of entries ever added.
-    pub entries_added: u64,
+    pub(crate) entries_added: u64,
     groups: BTreeMap<Box<[u8]>, Group>,
     /// What is known of idempotent producers, if there have been any.
-    pub producers: Option<Box<Producers>>,
+    pub(crate) producers: Option<Box<Producers>>,
     recording: Recording,
 }
 
 impl Stream {
     /// A stream without entries.
-    pub fn new() -> Stream {
+    #[cfg(test)]
+    pub(crate) fn new() -> Stream {
         Stream::default()
     }
 
     /// Builds a stream from dumped nodes and groups; `None` if the nodes are invalid.
-    pub fn from_parts(
+    pub(crate) fn from_parts(
         mut dumped: Vec<(StreamId, Listpack)>,
         len: u64,
         last_id: StreamId,
@@ -210,39 +211,39 @@ impl Stream {
     }
 
     /// Number of entries.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// Whether the stream has no entries.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Number of nodes.
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
     /// The nodes as they are dumped, each with its first id.
-    pub fn dump_nodes(&self) -> impl Iterator<Item = (StreamId, Listpack)> {
+    pub(crate) fn dump_nodes(&self) -> impl Iterator<Item = (StreamId, Listpack)> {
         self.nodes.iter().map(|node| (node.first, node.to_dump()))
     }
 
     /// The consumer groups by name.
-    pub fn groups(&self) -> &BTreeMap<Box<[u8]>, Group> {
+    pub(crate) fn groups(&self) -> &BTreeMap<Box<[u8]>, Group> {
         &self.groups
     }
 
     /// The consumer groups by name, mutable. No checkpoint records changes made this way, so commands must not use it.
-    pub fn groups_mut(&mut self) -> &mut BTreeMap<Box<[u8]>, Group> {
+    pub(crate) fn groups_mut(&mut self) -> &mut BTreeMap<Box<[u8]>, Group> {
         &mut self.groups
     }
 
     /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`:
     /// these entries, the first of each of their nodes, and `group`, if given, without its other pending entries. Its counts are not
     /// valid, so a read of a group must be repeated on the stream itself.
-    pub fn excerpt(
+    pub(crate) fn excerpt(
         &self,
         after: StreamId,
         count: usize,
@@ -282,7 +283,7 @@ impl Stream {
     }
 
     /// Bytes the stream has allocated. Of a long stream, only some nodes are measured: most are equally full.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |producers| producers.allocated_bytes());
         self.node_bytes()
             + producers
@@ -316,22 +317,22 @@ impl Stream {
     }
 
     /// The id of the first entry.
-    pub fn first_id(&self) -> Option<StreamId> {
+    pub(crate) fn first_id(&self) -> Option<StreamId> {
         self.nodes.front()?.slots().next().map(|slot| slot.id)
     }
 
     /// The id of the last entry.
-    pub fn last_entry_id(&self) -> Option<StreamId> {
+    pub(crate) fn last_entry_id(&self) -> Option<StreamId> {
         self.nodes.back()?.slots().last().map(|slot| slot.id)
     }
 
     /// Whether an entry with these `pairs` fits into one node, as it must.
-    pub fn can_hold<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
+    pub(crate) fn can_hold<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
         packed_bytes(pairs) < Listpack::MAX_BYTES
     }
 
     /// Adds an entry. Its id must be greater than [`Stream::last_id`].
-    pub fn add<'a>(
+    pub(crate) fn add<'a>(
         &mut self,
         id: StreamId,
         pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
@@ -357,7 +358,7 @@ impl Stream {
 
     /// Prefetches the data of one `step` on the way to the last entry: the stream, its last node, the master entry of
     /// that, and its end. Likewise for the first group, as most streams have no other.
-    pub fn approach(&self, step: LookupStage) {
+    pub(crate) fn approach(&self, step: LookupStage) {
         let start = match step {
             LookupStage::Table => Some(std::ptr::from_ref(self).cast()),
             LookupStage::Segment => self.nodes.back().map(|node| std::ptr::from_ref(node).cast()),
@@ -378,7 +379,7 @@ impl Stream {
     }
 
     /// The entries from `start` to `end`, both inclusive.
-    pub fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.nodes_between(start, end)
             .flat_map(|node| node.slots().map(move |slot| (node, slot)))
             .skip_while(move |(_, slot)| slot.id < start)
@@ -387,7 +388,7 @@ impl Stream {
     }
 
     /// The entries from `end` back to `start`, both inclusive.
-    pub fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.nodes_between(start, end).rev().flat_map(move |node| {
             let slots: Vec<Slot> = node.slots().filter(|slot| slot.id >= start && slot.id <= end).collect();
             slots.into_iter().rev().map(|slot| node.entry(&slot))
@@ -418,12 +419,12 @@ impl Stream {
     }
 
     /// Whether the stream has an entry with this id.
-    pub fn contains(&self, id: StreamId) -> bool {
+    pub(crate) fn contains(&self, id: StreamId) -> bool {
         self.range(id, id).next().is_some()
     }
 
     /// Removes the entry with this id; returns false if there is none.
-    pub fn remove(&mut self, id: StreamId) -> bool {
+    pub(crate) fn remove(&mut self, id: StreamId) -> bool {
         let Some(at) = self.nodes_until(id).checked_sub(1) else { return false };
         let node = &mut self.nodes[at];
         let Some(slot) = node.slots().find(|slot| slot.id == id) else { return false };
@@ -440,14 +441,14 @@ impl Stream {
     }
 
     /// Whether a consumer group still refers to this id; see [`References`].
-    pub fn is_referenced(&self, id: StreamId) -> bool {
+    pub(crate) fn is_referenced(&self, id: StreamId) -> bool {
         self.groups.values().any(|group| group.pending().contains_key(&id))
             || self.groups.values().any(|group| group.last_id < id)
     }
 
     /// Removes the entry with this id unless `references` forbids it; returns whether it did, or `None` if it
     /// is still referenced.
-    pub fn remove_referenced(&mut self, id: StreamId, references: References) -> Option<bool> {
+    pub(crate) fn remove_referenced(&mut self, id: StreamId, references: References) -> Option<bool> {
         match references {
             References::Keep => {}
             References::Delete => {
@@ -465,12 +466,7 @@ impl Stream {
     }
 
     /// Removes the oldest entries that `references` allows to remove until `keep` is satisfied, but at most
-    /// `limit` (0 means no limit); returns the number removed.
-    pub fn trim_referenced(&mut self, keep: Keep, references: References, limit: u64) -> u64 {
-        self.trim_one_by_one(keep, references, limit).len() as u64
-    }
-
-    /// [`Stream::trim_referenced`], which returns the ids.
+    /// `limit` (0 means no limit); returns their ids.
     pub(crate) fn trim_one_by_one(
         &mut self,
         keep: Keep,
@@ -503,7 +499,7 @@ impl Stream {
     /// Removes entries from the front until `keep` is satisfied; returns the number removed.
     ///
     /// With `approximate`, removes only whole nodes, and at most `limit` entries (0 means no limit).
-    pub fn trim(&mut self, keep: Keep, approximate: bool, limit: u64) -> u64 {
+    pub(crate) fn trim(&mut self, keep: Keep, approximate: bool, limit: u64) -> u64 {
         let mut gone = 0;
         loop {
             let next = self.nodes.get(1).map(|node| node.first);

@@ -22,7 +22,7 @@ mod tree;
 #[cfg(test)]
 mod tests;
 
-pub use range::{LexBound, LexRange, ScoreRange};
+pub(crate) use range::{LexRange, ScoreRange};
 
 use super::index_range;
 use super::listpack::{Element, Listpack};
@@ -42,9 +42,9 @@ use tree::{Entry, ScoreTree, count_scores};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZSetLimits {
     /// `zset-max-listpack-entries`: members.
-    pub max_listpack_entries: usize,
+    pub(crate) max_listpack_entries: usize,
     /// `zset-max-listpack-value`: bytes of the longest member.
-    pub max_listpack_value: usize,
+    pub(crate) max_listpack_value: usize,
 }
 
 impl Default for ZSetLimits {
@@ -55,7 +55,7 @@ impl Default for ZSetLimits {
 
 /// The members that [`ZSet::add`] may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Touch {
+pub(crate) enum Touch {
     /// All members.
     #[default]
     Any,
@@ -81,11 +81,11 @@ pub enum Direction {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AddOptions {
     /// Which members may be changed.
-    pub touch: Touch,
+    pub(crate) touch: Touch,
     /// In which direction scores may change.
-    pub direction: Direction,
+    pub(crate) direction: Direction,
     /// Whether to add the score to an existing one (`INCR`).
-    pub increment: bool,
+    pub(crate) increment: bool,
 }
 
 /// The result of [`ZSet::add`].
@@ -105,7 +105,7 @@ pub enum Added {
 
 impl Added {
     /// The member's score after the operation, if the operation was carried out.
-    pub fn score(self) -> Option<f64> {
+    pub(crate) fn score(self) -> Option<f64> {
         match self {
             Added::New(score) | Added::Changed(score) | Added::Same(score) => Some(score),
             Added::Refused | Added::NotANumber => None,
@@ -155,13 +155,13 @@ impl std::fmt::Debug for ZSet {
 
 impl ZSet {
     /// An empty set.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         ZSet { form: Form::Small(Small::new()) }
     }
 
     /// Builds a small set of these members, none of whose scores is NaN; `None` if it would not be small or a
     /// member is repeated.
-    pub fn small_of(members: &[(f64, &[u8])], limits: ZSetLimits) -> Option<Self> {
+    pub(crate) fn small_of(members: &[(f64, &[u8])], limits: ZSetLimits) -> Option<Self> {
         if members.is_empty() || members.len() > limits.max_listpack_entries {
             return None;
         }
@@ -178,7 +178,7 @@ impl ZSet {
 
     /// Converts to the large encoding now if `count` members that are about to be added, the longest of
     /// `longest` bytes, would not fit into a listpack. Commands call this only for new sets.
-    pub fn expect_members(&mut self, count: usize, longest: usize, limits: ZSetLimits) {
+    pub(crate) fn expect_members(&mut self, count: usize, longest: usize, limits: ZSetLimits) {
         if count > limits.max_listpack_entries || longest > limits.max_listpack_value {
             self.enlarge();
         }
@@ -186,7 +186,7 @@ impl ZSet {
 
     /// Builds a set from a dumped listpack of alternating members and scores; `None` if it is empty, out of
     /// order, repeats a member or has an invalid score.
-    pub fn from_listpack(listpack: &Listpack, limits: ZSetLimits) -> Option<Self> {
+    pub(crate) fn from_listpack(listpack: &Listpack, limits: ZSetLimits) -> Option<Self> {
         if listpack.is_empty() || listpack.len() % 2 == 1 || !listpack.is_unique(1) {
             return None;
         }
@@ -208,7 +208,7 @@ impl ZSet {
     }
 
     /// A small set as a listpack of alternating members and scores, for a dump; `None` for a large set.
-    pub fn to_listpack(&self) -> Option<Listpack> {
+    pub(crate) fn to_listpack(&self) -> Option<Listpack> {
         match &self.form {
             Form::Small(small) => Some(small.to_listpack()),
             Form::Large(_) => None,
@@ -216,13 +216,13 @@ impl ZSet {
     }
 
     /// Whether the set has the small encoding.
-    pub fn is_small(&self) -> bool {
+    pub(crate) fn is_small(&self) -> bool {
         matches!(self.form, Form::Small(_))
     }
 
     /// Prefetches the first `lines` cache lines of the members of a small set, and their scores.
     #[inline]
-    pub fn prefetch_small(&self, lines: usize) {
+    pub(crate) fn prefetch_small(&self, lines: usize) {
         if let Form::Small(small) = &self.form {
             small.prefetch(lines);
         }
@@ -230,14 +230,14 @@ impl ZSet {
 
     /// Prefetches the data of one `step` of the lookup of the member with hash `h`; returns false if the set
     /// is small.
-    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
+    pub(crate) fn approach(&self, step: LookupStage, h: u32) -> bool {
         let Form::Large(large) = &self.form else { return false };
         large.members.approach(step, h);
         true
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match &self.form {
             Form::Small(_) => "listpack",
             Form::Large(_) => "skiplist",
@@ -245,7 +245,7 @@ impl ZSet {
     }
 
     /// Number of members.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.form {
             Form::Small(small) => small.len(),
             Form::Large(large) => large.order.len(),
@@ -253,7 +253,7 @@ impl ZSet {
     }
 
     /// Whether there are no members.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -268,7 +268,7 @@ impl ZSet {
     }
 
     /// Allocated bytes. The time is proportional to a hundredth of the number of members.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         match &self.form {
             Form::Small(small) => small.allocated_bytes(),
             Form::Large(large) => {
@@ -283,7 +283,13 @@ impl ZSet {
     // Single members.
 
     /// Sets the score of `member`, subject to `options`.
-    pub fn add(&mut self, member: &[u8], score: f64, options: AddOptions, limits: ZSetLimits) -> Added {
+    pub(crate) fn add(
+        &mut self,
+        member: &[u8],
+        score: f64,
+        options: AddOptions,
+        limits: ZSetLimits,
+    ) -> Added {
         if score.is_nan() {
             return Added::NotANumber;
         }
@@ -310,7 +316,7 @@ impl ZSet {
     }
 
     /// Removes `member` and returns its score.
-    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.form {
             Form::Small(small) => {
                 let (place, score) = small.find(member)?;
@@ -328,7 +334,7 @@ impl ZSet {
     }
 
     /// The score of `member`.
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.form {
             Form::Small(small) => small.find(member).map(|(_, score)| score),
             Form::Large(large) => large.members.find(member).map(Member::head),
@@ -336,7 +342,7 @@ impl ZSet {
     }
 
     /// The rank and score of `member`; with `reverse`, the rank counts from the other end.
-    pub fn rank(&self, member: &[u8], reverse: bool) -> Option<(usize, f64)> {
+    pub(crate) fn rank(&self, member: &[u8], reverse: bool) -> Option<(usize, f64)> {
         let (rank, score) = match &self.form {
             Form::Small(small) => small.find(member).map(|(place, score)| (place.rank, score))?,
             Form::Large(large) => {
@@ -348,14 +354,14 @@ impl ZSet {
     }
 
     /// The member at a rank, and its score.
-    pub fn get(&self, rank: usize) -> Option<(Element<'_>, f64)> {
+    pub(crate) fn get(&self, rank: usize) -> Option<(Element<'_>, f64)> {
         self.iter_ranks(rank..rank.saturating_add(1), false).next()
     }
 
     // Ranges.
 
     /// The ranks of all members with scores in `range`.
-    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+    pub(crate) fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
         let Range { start, end } = match &self.form {
             Form::Small(small) => small.score_ranks(range),
             Form::Large(large) => {
@@ -368,7 +374,7 @@ impl ZSet {
 
     /// The ranks of all members in `range`. As in Redis, the result is meaningful only if all scores are
     /// equal.
-    pub fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
+    pub(crate) fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
         match &self.form {
             Form::Small(_) => {
                 let mut text = itoa::Buffer::new();
@@ -394,14 +400,14 @@ impl ZSet {
 
     /// The ranks from `start` to `stop` as in ZRANGE: both inclusive, negative indexes count from the end.
     /// With `reverse`, the indexes refer to the reversed order.
-    pub fn index_ranks(&self, start: i64, stop: i64, reverse: bool) -> Range<usize> {
+    pub(crate) fn index_ranks(&self, start: i64, stop: i64, reverse: bool) -> Range<usize> {
         let (len, range) = (self.len(), index_range(self.len(), start, stop));
         if reverse { len - range.end..len - range.start } else { range }
     }
 
     /// Iterates over the members of a range of ranks, with `reverse` from last to first. Ranks past the end
     /// are ignored. The iterator knows its length, and `skip` costs nothing in the large encoding.
-    pub fn iter_ranks(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
+    pub(crate) fn iter_ranks(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
         let end = ranks.end.min(self.len());
         let start = ranks.start.min(end);
         let walk = match &self.form {
@@ -413,12 +419,12 @@ impl ZSet {
     }
 
     /// Iterates over all members in order.
-    pub fn iter(&self) -> Iter<'_> {
+    pub(crate) fn iter(&self) -> Iter<'_> {
         self.iter_ranks(0..usize::MAX, false)
     }
 
     /// Iterates over the members with scores in `range`.
-    pub fn range_by_score(&self, range: &ScoreRange, reverse: bool) -> Iter<'_> {
+    pub(crate) fn range_by_score(&self, range: &ScoreRange, reverse: bool) -> Iter<'_> {
         self.iter_ranks(self.score_ranks(range), reverse)
     }
 
@@ -429,7 +435,7 @@ impl ZSet {
     }
 
     /// Removes the members of a range of ranks; returns the number removed. Ranks past the end are ignored.
-    pub fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
         match &mut self.form {
@@ -449,11 +455,12 @@ impl ZSet {
 
     /// Removes up to `count` members with the lowest scores, or with `highest` those with the highest, and
     /// passes each to `taken`, starting from that end; returns the number removed.
-    pub fn pop(&mut self, highest: bool, count: usize, taken: impl FnMut(&[u8], f64)) -> usize {
+    #[cfg(test)]
+    pub(crate) fn pop(&mut self, highest: bool, count: usize, taken: impl FnMut(&[u8], f64)) -> usize {
         self.remove_ranks(self.visit_end(highest, count, taken))
     }
 
-    /// Visits the members that [`ZSet::pop`] would take, and returns their ranks.
+    /// Visits the members that a pop of `count` would take, and returns their ranks.
     pub(crate) fn visit_end(
         &self,
         highest: bool,
@@ -473,13 +480,13 @@ impl ZSet {
     // Random members and scans.
 
     /// A uniformly random member.
-    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, f64)> {
+    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, f64)> {
         if self.is_empty() { None } else { self.get(rng.usize(..self.len())) }
     }
 
     /// Visits `count` random members, possibly with repetitions, until `visit` wants no more; none if the set
     /// is empty.
-    pub fn random_many(
+    pub(crate) fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -501,7 +508,12 @@ impl ZSet {
     }
 
     /// Visits `count` distinct random members, or all if there are fewer, in the order of the set.
-    pub fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>, f64)) {
+    pub(crate) fn sample(
+        &self,
+        count: usize,
+        rng: &mut fastrand::Rng,
+        mut visit: impl FnMut(Element<'_>, f64),
+    ) {
         let len = self.len();
         let mut needed = count.min(len);
         if let Form::Large(large) = &self.form
@@ -523,7 +535,7 @@ impl ZSet {
 
     /// Visits at least `count` members (all of a small set), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A member that is present during the whole scan is visited exactly once.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, f64)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, f64)) -> u64 {
         match &self.form {
             Form::Small(_) => {
                 self.iter().for_each(|(member, score)| visit(member, score));

@@ -69,10 +69,10 @@ impl Request<'_> {
 
 /// A command that runs on copies. If they lack something, it fetches more and runs again.
 pub(super) struct OnCopies<'a> {
-    pub request: Request<'a>,
+    pub(crate) request: Request<'a>,
     /// The arguments of the commands that follow it, and run on the same copies.
     repeats: Vec<Args<'a>>,
-    pub operands: Operands<'a>,
+    pub(crate) operands: Operands<'a>,
     /// The copies that have arrived, in ascending order of their partitions.
     copies: Vec<Copied>,
     /// The copies that are on their way.

@@ -29,13 +29,13 @@ const MAX_BYTES: usize = 2 << 20;
 
 pub(super) struct Mirror {
     /// The mirror's queued work and results, and the partitions that are still mirrored.
-    pub member: Member,
+    pub(crate) member: Member,
     scratch: ScratchPartitions,
     /// The copied keys.
     keys: Locks,
     runner: Box<Runner>,
     /// The partitions in which a command has run that a full node would refuse.
-    pub growing: PartitionSet,
+    pub(crate) growing: PartitionSet,
 }
 
 /// Whether `command` does the same on a copy as on the real key. That excludes commands that reveal how a value is

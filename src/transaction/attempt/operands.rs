@@ -14,9 +14,9 @@ use hashbrown::{HashMap, HashSet};
 
 pub(super) struct Operands<'a> {
     request: Request<'a>,
-    pub needed: Needed,
+    pub(crate) needed: Needed,
     /// Whether the command is XREAD or XREADGROUP. The node of each stream then selects the entries from the request.
-    pub reads_streams: bool,
+    pub(crate) reads_streams: bool,
     /// A key without a part is needed whole.
     parts: HashMap<Box<[u8]>, Part>,
     /// The keys whose values the command may replace.

@@ -28,16 +28,16 @@ const MAX_SCAN_COUNT: usize = 2048;
 /// A command of a transaction.
 #[derive(Clone, Copy)]
 pub(in crate::transaction) struct Request<'a> {
-    pub row: &'static Row,
-    pub args: Args<'a>,
-    pub db: usize,
-    pub proto: Proto,
-    pub expect: Expect,
-    pub in_script: bool,
+    pub(crate) row: &'static Row,
+    pub(crate) args: Args<'a>,
+    pub(crate) db: usize,
+    pub(crate) proto: Proto,
+    pub(crate) expect: Expect,
+    pub(crate) in_script: bool,
     /// Whether it is refused by a node that is out of memory.
-    pub needs_memory: bool,
+    pub(crate) needs_memory: bool,
     /// What it does if it would block.
-    pub waiting: Waiting,
+    pub(crate) waiting: Waiting,
 }
 
 impl Request<'_> {
@@ -51,8 +51,8 @@ impl Request<'_> {
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub(in crate::transaction) struct Reply {
     #[serde(with = "serde_bytes")]
-    pub bytes: Vec<u8>,
-    pub nanos: u64,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) nanos: u64,
 }
 
 /// A reply that may have yet to arrive.

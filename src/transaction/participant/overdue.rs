@@ -65,7 +65,7 @@ enum Coordinator {
 }
 
 /// Looks after overdue transactions as long as the node runs.
-pub async fn keep(net: Net) {
+pub(crate) async fn keep(net: Net) {
     // The transactions that are being looked after.
     let in_progress = Rc::new(RefCell::new(BTreeSet::new()));
     // For how many sweeps in a row partitions have been misfiled under one version of the table of regions.

@@ -30,18 +30,18 @@ use shoal_protocol::resp::{self, Proto};
 pub(in crate::transaction) struct Runner {
     id: TransactionId,
     /// Stands in for the transaction's client.
-    pub client: Client,
+    pub(crate) client: Client,
     out: resp::Output,
     replies: HeldReplies,
     /// See [`Work::Combined`].
     is_combined: bool,
     /// See [`Work::Divisible`].
-    pub is_divisible: bool,
+    pub(crate) is_divisible: bool,
     /// Whether a command has been refused for lack of memory.
     has_lacked_memory: bool,
-    pub stepped: Stepped,
+    pub(crate) stepped: Stepped,
     /// What the results have to wait for.
-    pub waits: Waits,
+    pub(crate) waits: Waits,
 }
 
 impl Runner {

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = shoal::command::check_aggregation(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = shoal::internals::command::check_aggregation(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::store::types::json::check::cbor(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::internals::store::types::json::check::cbor(data));

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    shoal::store::rdb::check_modules(data);
+    shoal::internals::store::rdb::check_modules(data);
 });

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::store::rdb::file::check(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::internals::store::rdb::file::check(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::persistence::log::redis::check(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::internals::persistence::log::redis::check(data));

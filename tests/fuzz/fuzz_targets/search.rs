@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::store::check_search(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| shoal::internals::store::check_search(data));

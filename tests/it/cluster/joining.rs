@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use shoal::cluster::link::{Connection, Identity, LinkError};
+use shoal::internals::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::{Place, free_port};
@@ -114,7 +114,7 @@ pub fn stranger(cluster: u64) -> Identity {
         key: 0,
         is_open: true,
         password: Vec::new(),
-        versions: shoal::cluster::link::VERSIONS,
+        versions: shoal::internals::cluster::link::VERSIONS,
         tls: None,
     }
 }

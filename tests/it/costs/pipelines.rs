@@ -160,7 +160,7 @@ fn waves_change_no_reply() {
 /// The body of each job is held up on its way, and is stored only after a failover.
 #[test]
 fn a_push_waits_for_its_job_through_a_failover() {
-    let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[]);
+    let roles = Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &[]);
     let [primary, replica, other] = roles.nodes();
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     let shapes = [

@@ -72,7 +72,7 @@ fn a_large_value_travels_only_to_its_reader() {
 /// The replica is never sent these answers, and their values are gone by the time that it is asked for them.
 #[test]
 fn a_successor_answers_with_the_values_that_were_read() {
-    let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[]);
+    let roles = Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &[]);
     let ([primary, _, other], value) = (roles.nodes(), format!("withheld{}", "xy".repeat(2500)));
     let (mut observer, mut client, mut memcached) =
         (primary.connect(), other.connect(), raw(other.memcached_addr()));

@@ -13,9 +13,9 @@ mod values;
 
 use std::collections::BTreeSet;
 
-use shoal::engine::table;
-use shoal::engine::table::command::flag;
-use shoal::engine::table::spec::Usage;
+use shoal::internals::engine::table;
+use shoal::internals::engine::table::command::flag;
+use shoal::internals::engine::table::spec::Usage;
 
 use super::Traffic;
 use example::Example;

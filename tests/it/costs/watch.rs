@@ -48,7 +48,7 @@ fn a_watch_travels_with_its_read_and_sees_every_change() {
 
 #[test]
 fn a_watched_transaction_runs_once_or_not_at_all_through_a_failover() {
-    let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[]);
+    let roles = Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &[]);
     let [primary, _, other] = roles.nodes();
     let (mut done, mut late, mut observer) = (other.connect(), other.connect(), primary.connect());
     pipeline(&mut done, ["SET {a}text withheld", "WATCH {a}count"]);

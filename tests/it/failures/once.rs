@@ -41,7 +41,7 @@ impl Roles {
 
     /// For the keys with the hash tag `a`.
     fn of_tag() -> Roles {
-        Roles::of(shoal::state::keyspace::partition::slot(b"a"), &[])
+        Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &[])
     }
 
     pub fn nodes(&self) -> [&Server; 3] {

@@ -177,7 +177,7 @@ pub fn slots(node: &Server) -> std::io::Result<Vec<(Vec<String>, i64)>> {
 
 /// The nodes that hold `key` according to `node`, the primary first.
 pub fn holders(node: &Server, key: &str) -> Vec<String> {
-    let slot = i64::from(shoal::state::keyspace::partition::slot(key.as_bytes()));
+    let slot = i64::from(shoal::internals::state::keyspace::partition::slot(key.as_bytes()));
     let all = slots(node).expect("a map");
     all.into_iter().rfind(|(_, first)| *first <= slot).expect("every slot is held").0
 }

@@ -371,7 +371,7 @@ pub fn bridge() -> Option<Network> {
 }
 
 fn lease_ms() -> u64 {
-    setting("SHOAL_HISTORY_LEASE_MS", shoal::cluster::lease::LEASE_MS)
+    setting("SHOAL_HISTORY_LEASE_MS", shoal::internals::cluster::lease::LEASE_MS)
 }
 
 fn sleep_ms(ms: u64) {

@@ -254,7 +254,7 @@ fn mutated_sample_files_are_refused_or_sound() {
             let mut data = [&sample[..sample.len() - 8], &[0; 8]].concat();
             let at = random.usize(..data.len());
             data[at] = if random.bool() { random.u8(..) } else { random.u8(..30) };
-            shoal::store::rdb::file::check(&data);
+            shoal::internals::store::rdb::file::check(&data);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::{Server, Value};
 

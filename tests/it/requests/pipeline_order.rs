@@ -23,7 +23,7 @@ enum Shape<'a> {
 /// Checks that no pipeline changes `#` while its write is held up, and that all do afterwards. `#` lies at the client's node or at a third.
 fn assert_in_order(directives: &[&str], shapes: &[Shape]) {
     let directives = [&[MODERATE_LEASE], directives].concat();
-    let roles = Roles::of(shoal::state::keyspace::partition::slot(b"a"), &directives);
+    let roles = Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &directives);
     let [primary, replica, other] = roles.nodes();
     let (mut observer, mut runs) = (replica.connect(), Vec::new());
     for (nth, (shape, home)) in shapes.iter().flat_map(|shape| [(shape, replica), (shape, other)]).enumerate()

@@ -72,7 +72,7 @@ fn two_scripts_run_at_once_on_a_single_node() {
 #[test]
 fn two_scripts_run_at_once_on_a_node_of_a_cluster() {
     let cluster = Cluster::start_with(2, &PATIENT);
-    let (node, partition) = (&cluster.nodes[1], shoal::state::keyspace::partition::partition_of);
+    let (node, partition) = (&cluster.nodes[1], shoal::internals::state::keyspace::partition::partition_of);
     let first = key_at(node, "a");
     let mut others = ('b'..='z').map(|name| key_at(node, &name.to_string()));
     let second = others.find(|key| partition(key.as_bytes()) != partition(first.as_bytes())).expect("a key");

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use shoal::cluster::link::{Connection, Identity, LinkError};
+use shoal::internals::cluster::link::{Connection, Identity, LinkError};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, TempDir};
 

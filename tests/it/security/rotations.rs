@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::{self, JoinHandle};
 
-use shoal::cluster::link::{Identity, LinkError};
+use shoal::internals::cluster::link::{Identity, LinkError};
 use shoal_testkit::resp::Client;
 use shoal_testkit::server::Place;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};

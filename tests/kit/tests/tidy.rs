@@ -1,8 +1,7 @@
 //! Checks architectural rules that the compiler does not: the dependencies between modules, and which of them
 //! may access the outside world.
 //!
-//! The rules are two tables, and the sources are read as text. Comments, items marked `#[cfg(test)]` and the
-//! hidden re-exports of released paths are ignored.
+//! The rules are two tables, and the sources are read as text. Comments and items marked `#[cfg(test)]` are ignored.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,6 +37,7 @@ const LAYERS: &[&str] = &[
     "node",
     "local",
     "tools",
+    "internals",
     "main",
 ];
 
@@ -335,9 +335,7 @@ impl Source {
         let mut code = BTreeMap::new();
         let mut lines = text.lines().enumerate().peekable();
         while let Some((at, line)) = lines.next() {
-            let is_old_path =
-                line == "#[doc(hidden)]" && lines.peek().is_some_and(|(_, next)| next.starts_with("pub use"));
-            if is_old_path || line.trim_start().starts_with("#[cfg(test)]") {
+            if line.trim_start().starts_with("#[cfg(test)]") {
                 // In formatted code, the item to which the attribute applies ends at a line with the same
                 // indentation: `}` or one that ends with `;`.
                 let indent = &line[..line.len() - line.trim_start().len()];

@@ -7,7 +7,7 @@ use std::time::Duration;
 const MARK: u8 = 2;
 
 /// The answer to an attempt that has found nothing to take.
-pub struct Vain {
+pub(crate) struct Vain {
     /// The request to make from now on: XREAD has the ids that `$` stood for.
     pub(crate) request: OwnedArgs,
     /// The time after which it may succeed even if no key has changed.
@@ -16,7 +16,7 @@ pub struct Vain {
 
 impl Vain {
     /// The answer that says so.
-    pub fn answer(request: Args, again: Option<Duration>) -> Vec<u8> {
+    pub(crate) fn answer(request: Args, again: Option<Duration>) -> Vec<u8> {
         let again_ms = again.map_or(0, |again| again.as_millis().max(1) as u64);
         let mut answer = [&[MARK][..], &again_ms.to_le_bytes()].concat();
         request.write_request(&mut answer);

@@ -40,9 +40,9 @@ impl Counts {
 
 pub(super) struct Census {
     /// How many of this node's entries each other node may evict.
-    pub copies: VecMap<NodeId, usize>,
+    pub(crate) copies: VecMap<NodeId, usize>,
     /// False if a partition was in use.
-    pub has_seen_all: bool,
+    pub(crate) has_seen_all: bool,
 }
 
 /// Counts the entries of `scope`, and updates its evictable and remote shares.

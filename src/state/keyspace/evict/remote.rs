@@ -14,11 +14,6 @@ const SMALL_EXCESS_DIVISOR: usize = 32;
 
 /// The number of bytes that each other node must evict of the entries this node has copies of, accumulated
 /// since the last call.
-pub fn shares(state: &State) -> Vec<(NodeId, usize)> {
-    shares_in(state, Scope::Shared)
-}
-
-/// [`shares`] for any scope.
 pub(crate) fn shares_in(state: &State, scope: Scope) -> Vec<(NodeId, usize)> {
     let progress = state.eviction.of(scope);
     if !scope.evicts(state) && (scope != Scope::Shared || state.caches.named() == 0) {
@@ -70,17 +65,6 @@ fn take_remote_bytes(state: &State, scope: Scope) -> usize {
 
 /// Evicts about `bytes` bytes of entries that `node` has copies of, because that node is out of memory.
 /// Returns the bytes freed.
-pub fn make_room_at(
-    state: &State,
-    stats: &WorkerStats,
-    now_ms: i64,
-    node: NodeId,
-    bytes: usize,
-) -> (usize, Room) {
-    relieve(state, stats, now_ms, Scope::Shared, node, bytes)
-}
-
-/// [`make_room_at`] for any scope.
 pub(crate) fn relieve(
     state: &State,
     stats: &WorkerStats,

@@ -34,9 +34,9 @@ fn time_budget(state: &State) -> Option<Duration> {
 /// What evictions have freed.
 #[derive(Default)]
 pub(super) struct Freed {
-    pub bytes: i64,
+    pub(crate) bytes: i64,
     /// The memory that the notifications of these evictions take. It is not subtracted from `bytes`.
-    pub notified: usize,
+    pub(crate) notified: usize,
 }
 
 /// Evicts entries until `is_enough` accepts the number of freed bytes. With `copied_to`, evicts only entries of which

@@ -33,24 +33,24 @@ const DRAWS: usize = 64;
 #[derive(Clone, Copy)]
 pub(super) struct Candidate {
     /// Candidates with higher scores are evicted first.
-    pub score: u64,
-    pub policy: Policy,
-    pub partition: u8,
-    pub db: usize,
+    pub(crate) score: u64,
+    pub(crate) policy: Policy,
+    pub(crate) partition: u8,
+    pub(crate) db: usize,
     /// Whether it is a tombstone or a stale value.
-    pub is_remains: bool,
-    pub hash: u32,
+    pub(crate) is_remains: bool,
+    pub(crate) hash: u32,
     /// Its access bits.
-    pub bits: u32,
+    pub(crate) bits: u32,
 }
 
 /// What a thread has sampled.
 #[derive(Default)]
 pub(super) struct Pool {
     /// In ascending order of their scores, so the next to evict is the last.
-    pub candidates: Vec<Candidate>,
+    pub(crate) candidates: Vec<Candidate>,
     /// Present once an adaptive policy has sampled.
-    pub sampler: Option<Box<Sampler>>,
+    pub(crate) sampler: Option<Box<Sampler>>,
     weights: Weights,
 }
 

@@ -41,8 +41,8 @@ pub(super) enum Ranking {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Policy {
     /// Whether only entries with a TTL may be evicted.
-    pub volatile: bool,
-    pub order: Ranking,
+    pub(crate) volatile: bool,
+    pub(crate) order: Ranking,
 }
 
 impl Policy {

@@ -143,7 +143,7 @@ impl Partition {
     }
 
     /// Undoes all uncommitted changes, and ends all claims that a replica would not have. Prepared ones stay, as they do there.
-    pub fn roll_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         self.undo();
         for (id, is_prepared) in
             Vec::from_iter(self.claims().iter().map(|claim| (claim.id, claim.prepared().is_some())))

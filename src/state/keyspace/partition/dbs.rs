@@ -27,7 +27,7 @@ pub struct Dbs {
 
 impl Dbs {
     /// Creates `count` empty databases, at least one.
-    pub fn new(count: usize) -> Dbs {
+    pub(crate) fn new(count: usize) -> Dbs {
         Dbs { first: Db::default(), others: Vec::new(), count: count.max(1), changed: 0, unweighed: u64::MAX }
     }
 
@@ -39,13 +39,13 @@ impl Dbs {
     }
 
     /// How many there are.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// Database `number`, if there is one.
     #[inline]
-    pub fn get(&self, number: usize) -> Option<&Db> {
+    pub(crate) fn get(&self, number: usize) -> Option<&Db> {
         if number == 0 {
             return Some(&self.first);
         }
@@ -54,7 +54,7 @@ impl Dbs {
 
     /// Database `number`, to change it, if there is one.
     #[inline]
-    pub fn get_mut(&mut self, number: usize) -> Option<&mut Db> {
+    pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut Db> {
         if number == 0 {
             // Mostly nobody weighs it, and a store would take one more cache line from the other workers.
             if self.unweighed & 1 == 0 {
@@ -94,7 +94,7 @@ impl Dbs {
     }
 
     /// All of them, in order.
-    pub fn iter(&self) -> impl Iterator<Item = &Db> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Db> {
         std::iter::once(&self.first).chain(&self.others).chain(std::iter::repeat(&*UNUSED)).take(self.count)
     }
 
@@ -104,7 +104,7 @@ impl Dbs {
     }
 
     /// All of them in order, to change them, but for those at the end that have never been changed.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Db> {
         self.touch_all();
         std::iter::once(&mut self.first).chain(&mut self.others)
     }
@@ -115,7 +115,7 @@ impl Dbs {
     }
 
     /// Exchanges the contents of two databases.
-    pub fn swap(&mut self, a: usize, b: usize) {
+    pub(crate) fn swap(&mut self, a: usize, b: usize) {
         if a != b {
             let of_a = std::mem::take(&mut self[a]);
             self[a] = std::mem::replace(&mut self[b], of_a);
@@ -153,7 +153,7 @@ impl Dbs {
     }
 
     /// The numbers of those for which [`Db::awaits_expiry`] holds.
-    pub fn awaiting_expiry(&mut self) -> Vec<usize> {
+    pub(crate) fn awaiting_expiry(&mut self) -> Vec<usize> {
         // The others have never been changed.
         let may_await =
             (0..=self.others.len()).filter(|number| *number == 0 || self.changed & bit(*number) != 0);

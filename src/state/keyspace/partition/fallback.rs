@@ -73,14 +73,14 @@ impl Partition {
     }
 
     /// Drops the fallback: the copy has caught up, or was given up.
-    pub fn drop_fallback(&mut self, lazyfree: &Lazyfree) {
+    pub(crate) fn drop_fallback(&mut self, lazyfree: &Lazyfree) {
         if let Some(mut fallback) = self.fallback.take() {
             discard(&mut fallback.dbs, lazyfree);
         }
     }
 
     /// Restores the previous copy, if there is one.
-    pub fn fall_back(&mut self, lazyfree: &Lazyfree) {
+    pub(crate) fn fall_back(&mut self, lazyfree: &Lazyfree) {
         let Some(fallback) = self.fallback.take() else { return };
         let Fallback { keys, mut dbs, ledger, filed, warm, completions } = *fallback;
         if let Some(keys) = keys {

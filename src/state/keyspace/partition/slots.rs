@@ -6,9 +6,9 @@ use crate::store::table::Keyed;
 use serde::{Deserialize, Serialize};
 
 /// Slots of the keyspace, as Redis Cluster defines them.
-pub const SLOTS: u16 = 16384;
+pub(crate) const SLOTS: u16 = 16384;
 /// The number of slots in a partition; they share their high bits.
-pub const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS as u16;
+pub(crate) const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS as u16;
 
 /// A partition's number is a byte, and every byte is a valid number.
 const _: () = assert!(PARTITIONS == u8::MAX as usize + 1);
@@ -80,7 +80,7 @@ fn position_of_open(key: &[u8]) -> Option<usize> {
 }
 
 /// The slot of an entry.
-pub fn slot_of(entry: &Entry) -> u16 {
+pub(crate) fn slot_of(entry: &Entry) -> u16 {
     slot(entry.key())
 }
 
@@ -96,14 +96,14 @@ pub struct PartitionSet([u64; PARTITIONS / 64]);
 
 impl PartitionSet {
     /// The size of its encoding, in bytes.
-    pub const BYTES: usize = PARTITIONS / 8;
+    pub(crate) const BYTES: usize = PARTITIONS / 8;
 
     /// All partitions.
-    pub const ALL: PartitionSet = PartitionSet([u64::MAX; PARTITIONS / 64]);
+    pub(crate) const ALL: PartitionSet = PartitionSet([u64::MAX; PARTITIONS / 64]);
 
     /// Adds a partition.
     #[inline]
-    pub fn insert(&mut self, partition: u8) {
+    pub(crate) fn insert(&mut self, partition: u8) {
         self.0[usize::from(partition / 64)] |= 1 << (partition % 64);
     }
 
@@ -112,7 +112,7 @@ impl PartitionSet {
     }
 
     /// Whether the set contains `partition`.
-    pub fn contains(&self, partition: u8) -> bool {
+    pub(crate) fn contains(&self, partition: u8) -> bool {
         self.0[usize::from(partition / 64)] & 1 << (partition % 64) != 0
     }
 
@@ -125,12 +125,12 @@ impl PartitionSet {
     }
 
     /// Adds all partitions of `other`.
-    pub fn extend(&mut self, other: &PartitionSet) {
+    pub(crate) fn extend(&mut self, other: &PartitionSet) {
         self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own |= other);
     }
 
     /// Whether the sets have a partition in common.
-    pub fn intersects(&self, other: &PartitionSet) -> bool {
+    pub(crate) fn intersects(&self, other: &PartitionSet) -> bool {
         self.0.iter().zip(other.0).any(|(own, other)| own & other != 0)
     }
 
@@ -165,14 +165,14 @@ impl PartitionSet {
     }
 
     /// Encodes the set for links between nodes.
-    pub fn to_bytes(self) -> [u8; PartitionSet::BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; PartitionSet::BYTES] {
         let mut bytes = [0; PartitionSet::BYTES];
         bytes.chunks_exact_mut(8).zip(self.0).for_each(|(at, word)| at.copy_from_slice(&word.to_le_bytes()));
         bytes
     }
 
     /// Decodes what [`PartitionSet::to_bytes`] encoded.
-    pub fn from_bytes(bytes: &[u8; PartitionSet::BYTES]) -> PartitionSet {
+    pub(crate) fn from_bytes(bytes: &[u8; PartitionSet::BYTES]) -> PartitionSet {
         let mut set = PartitionSet::default();
         for (word, at) in set.0.iter_mut().zip(bytes.as_chunks().0) {
             *word = u64::from_le_bytes(*at);

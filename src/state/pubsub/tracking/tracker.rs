@@ -56,13 +56,13 @@ pub struct Tracker {
     /// The connection that receives the invalidations instead, if there is one.
     pub(crate) redirect: Option<Redirect>,
     /// Which reads are tracked.
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// Whether the connection's own changes are not reported.
-    pub no_loop: bool,
+    pub(crate) no_loop: bool,
     /// The prefixes in broadcast mode, sorted and each once; the empty prefix matches every key.
-    pub prefixes: Vec<Box<[u8]>>,
+    pub(crate) prefixes: Vec<Box<[u8]>>,
     /// Whether the connection that invalidations are redirected to is gone.
-    pub broken: AtomicBool,
+    pub(crate) broken: AtomicBool,
     /// The changes that a broadcast tracker has yet to report.
     pub(super) pending: Mutex<Vec<Change>>,
 }
@@ -111,7 +111,7 @@ impl Tracker {
     }
 
     /// The connection that owns the tracker; `None` if another node or a near cache does.
-    pub fn client(&self) -> Option<&Arc<ClientShared>> {
+    pub(crate) fn client(&self) -> Option<&Arc<ClientShared>> {
         match &self.owner {
             Owner::Client(client, _) => Some(client),
             Owner::Node(_) | Owner::Program(..) => None,
@@ -119,7 +119,7 @@ impl Tracker {
     }
 
     /// The reader whose keys this tracker reports.
-    pub fn reader(&self) -> Reader {
+    pub(crate) fn reader(&self) -> Reader {
         match &self.owner {
             Owner::Client(client, _) => Reader::Client(client.id),
             Owner::Node(outbox) => Reader::Node(outbox.node, None),

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
     /// The partition.
-    pub partition: u8,
+    pub(crate) partition: u8,
     pub(super) epoch: u64,
     pub(crate) attempt: Attempt,
     pub(super) ask: Ask,

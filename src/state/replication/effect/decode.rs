@@ -5,7 +5,6 @@
 
 use super::staged::{self, Adopt, StagedEffect};
 use super::{UpstreamRecord, kind};
-use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::exported::Exported;
 use crate::state::transaction::{StoredChange, TransactionId};
@@ -380,7 +379,7 @@ impl Partners<'_> {
 }
 
 /// The database and the key that the first of `effects` is likely to concern, for lookahead.
-pub fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
+pub(crate) fn first_key(effects: &[u8]) -> Option<(usize, &[u8])> {
     let mut reader = Reader(effects);
     while let [kind::EXPORTED, rest @ ..] = reader.0 {
         reader.0 = rest;
@@ -412,18 +411,18 @@ pub(crate) fn first_completion(effects: &[u8]) -> Option<(u64, Option<&[u8]>, us
 
 /// Reads the fields of effects in the order in which they were written. Each method returns `None` for truncated input.
 #[derive(Debug)]
-pub struct Reader<'a>(pub &'a [u8]);
+pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
     /// A byte.
-    pub fn byte(&mut self) -> Option<u8> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(*first)
     }
 
     /// A number.
-    pub fn number(&mut self) -> Option<u64> {
+    pub(crate) fn number(&mut self) -> Option<u64> {
         let mut value = 0u64;
         let mut shift = 0;
         loop {
@@ -437,7 +436,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Bytes of any length.
-    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.number()?).ok()?;
         let (value, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
@@ -455,7 +454,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A request, and the answer to it if that was kept.
-    pub fn complete(&mut self) -> Option<(u64, Option<&'a [u8]>)> {
+    pub(crate) fn complete(&mut self) -> Option<(u64, Option<&'a [u8]>)> {
         let (request, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         let is_kept = self.byte()? == 1;
@@ -464,13 +463,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The identity of a distributed transaction.
-    pub fn transaction(&mut self) -> Option<TransactionId> {
+    pub(crate) fn transaction(&mut self) -> Option<TransactionId> {
         Some(TransactionId { node: self.number()?, number: self.number()? })
-    }
-
-    /// The number of a database that `state` has.
-    pub fn db(&mut self, state: &State) -> Option<usize> {
-        let db = usize::try_from(self.number()?).ok()?;
-        (db < state.keyspace.max_databases()).then_some(db)
     }
 }

@@ -19,11 +19,11 @@ pub(super) struct Emitted {
     history: Option<Arc<History>>,
     late_flushers: Vec<NodeId>,
     /// Keys that the notes have dropped, and that the replicas still list.
-    pub forgotten_keys: Vec<Box<[u8]>>,
-    pub forgotten_servers: Vec<String>,
-    pub has_forgotten_flush: bool,
+    pub(crate) forgotten_keys: Vec<Box<[u8]>>,
+    pub(crate) forgotten_servers: Vec<String>,
+    pub(crate) has_forgotten_flush: bool,
     /// Whether the list of suspects has yet to be emitted.
-    pub lacks_suspects: bool,
+    pub(crate) lacks_suspects: bool,
 }
 
 impl Notes {

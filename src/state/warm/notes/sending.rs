@@ -37,14 +37,14 @@ const CATCH_UP_KEYS: usize = 16;
 #[derive(Default)]
 pub(crate) struct Backlog {
     /// The number of keys whose write-backs have failed.
-    pub failed: usize,
-    pub abandoned: BTreeSet<String>,
+    pub(crate) failed: usize,
+    pub(crate) abandoned: BTreeSet<String>,
     /// The number of keys that are remembered for earlier settings, by database.
-    pub remembered: BTreeMap<usize, usize>,
+    pub(crate) remembered: BTreeMap<usize, usize>,
     /// Whether some keys of a snapshot could not be checked.
-    pub has_undecided: bool,
+    pub(crate) has_undecided: bool,
     /// Whether there are notes that need another round.
-    pub has_notes: bool,
+    pub(crate) has_notes: bool,
 }
 
 impl Notes {

@@ -53,12 +53,12 @@ impl Open {
 
 impl Builder {
     /// A builder for a value of about this size.
-    pub fn new(bytes: usize) -> Builder {
+    pub(crate) fn new(bytes: usize) -> Builder {
         Builder { bytes: Vec::with_capacity(bytes.min(MAX_BYTES) + 64) }
     }
 
     /// The outermost value.
-    pub fn finish(self, made: Made) -> Json {
+    pub(crate) fn finish(self, made: Made) -> Json {
         Json(match made {
             Made::Packed { .. } => Form::Packed(self.bytes[..].into()),
             Made::Tree(tree) => Form::Tree(tree),
@@ -66,30 +66,30 @@ impl Builder {
     }
 
     /// Null, false or true.
-    pub fn constant(&mut self, tag: u8) -> Made {
+    pub(crate) fn constant(&mut self, tag: u8) -> Made {
         self.copy(Node::of_block(&[tag]))
     }
 
     #[inline]
-    pub fn number(&mut self, number: Number) -> Made {
+    pub(crate) fn number(&mut self, number: Number) -> Made {
         self.measured_number(number, number.text_len())
     }
 
     /// A number of which the length of the text is known.
     #[inline]
-    pub fn measured_number(&mut self, number: Number, text_len: usize) -> Made {
+    pub(crate) fn measured_number(&mut self, number: Number, text_len: usize) -> Made {
         packed::push_number(&mut self.bytes, number);
         Made::Packed { text_len }
     }
 
     /// A string, which must be UTF-8.
-    pub fn string(&mut self, string: &[u8]) -> Made {
+    pub(crate) fn string(&mut self, string: &[u8]) -> Made {
         self.measured_string(string, super::print::escaped_len(string))
     }
 
     /// A string of which the length with escapes is known.
     #[inline]
-    pub fn measured_string(&mut self, string: &[u8], escaped_len: usize) -> Made {
+    pub(crate) fn measured_string(&mut self, string: &[u8], escaped_len: usize) -> Made {
         if string.len() > MAX_STRING {
             return self.copy(Tree::join(Kind::String, Tree::of_string(string)).root());
         }
@@ -98,7 +98,7 @@ impl Builder {
     }
 
     #[inline]
-    pub fn copy(&mut self, node: Node) -> Made {
+    pub(crate) fn copy(&mut self, node: Node) -> Made {
         match node.0 {
             // It may come from a uniform array whose other elements needed that width.
             View::Packed(packed) if let Some(number) = packed.number() => self.number(number),
@@ -112,7 +112,7 @@ impl Builder {
     }
 
     #[inline]
-    pub fn open(&mut self, kind: Kind) -> Open {
+    pub(crate) fn open(&mut self, kind: Kind) -> Open {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; HEADER]);
         Open { kind, start, end: start + HEADER, count: 0, text_len: 0, leaves: Vec::new() }
@@ -120,7 +120,7 @@ impl Builder {
 
     /// Adds the item whose `name` and `value` have just been made, in this order.
     #[inline]
-    pub fn add(&mut self, open: &mut Open, name: Option<Made>, value: Made) {
+    pub(crate) fn add(&mut self, open: &mut Open, name: Option<Made>, value: Made) {
         let bytes = self.bytes.len() - open.end;
         let fits = HEADER + bytes <= MAX_BYTES;
         let text_len = match (name, value) {
@@ -149,7 +149,7 @@ impl Builder {
     }
 
     #[inline]
-    pub fn add_copy(&mut self, open: &mut Open, item: Item) {
+    pub(crate) fn add_copy(&mut self, open: &mut Open, item: Item) {
         let name = item.name.map(|name| self.copy(name));
         let value = self.copy(item.value);
         self.add(open, name, value);
@@ -157,7 +157,7 @@ impl Builder {
 
     /// Adds the items of `block`, with `new` in place of those in `range`. Returns false and adds nothing if the current
     /// block lacks the room. This is faster than adding them one by one, which prints each float to measure it.
-    pub fn add_spliced(
+    pub(crate) fn add_spliced(
         &mut self,
         open: &mut Open,
         block: Packed,
@@ -192,7 +192,7 @@ impl Builder {
     }
 
     /// Adds the items of a leaf. It is shared, unless they fit into the current block: that keeps blocks from dwindling.
-    pub fn add_leaf(&mut self, open: &mut Open, leaf: &Arc<Tree>) {
+    pub(crate) fn add_leaf(&mut self, open: &mut Open, leaf: &Arc<Tree>) {
         match &leaf.body {
             // The elements of a uniform array get tags.
             Body::Block(block) if open.count > 0 && open.has_room(leaf.len, block.len() + leaf.len) => {
@@ -218,14 +218,14 @@ impl Builder {
     }
 
     /// Ends `open` as a part of a tree.
-    pub fn leaves(&mut self, mut open: Open) -> Vec<Arc<Tree>> {
+    pub(crate) fn leaves(&mut self, mut open: Open) -> Vec<Arc<Tree>> {
         self.end_block(&mut open);
         self.bytes.truncate(open.start);
         open.leaves
     }
 
     /// Ends an array, or an object whose names are distinct.
-    pub fn close(&mut self, open: Open) -> Made {
+    pub(crate) fn close(&mut self, open: Open) -> Made {
         if open.leaves.is_empty() {
             let text_len = open.text_len.max(1) + 1;
             packed::seal(&mut self.bytes, open.start, open.kind, open.count, text_len);
@@ -236,7 +236,7 @@ impl Builder {
     }
 
     /// Ends an array or object. A name that is repeated keeps its first position and gets its last value.
-    pub fn close_checked(&mut self, open: Open) -> Made {
+    pub(crate) fn close_checked(&mut self, open: Open) -> Made {
         if open.kind == Kind::Array || (open.leaves.is_empty() && !self.may_repeat_names(&open)) {
             return self.close(open);
         }

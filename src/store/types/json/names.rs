@@ -27,7 +27,7 @@ fn child(hash: u32, used_bits: u32) -> usize {
 
 impl Names {
     /// A trie of sorted `entries`, whose hashes agree in the first `used_bits`.
-    pub fn new(mut entries: &[Entry], used_bits: u32) -> Names {
+    pub(crate) fn new(mut entries: &[Entry], used_bits: u32) -> Names {
         debug_assert!(entries.is_sorted(), "buckets are searched by bisection");
         if entries.len() <= MAX_BUCKET || used_bits == u32::BITS {
             return Names::Bucket(entries.to_vec());
@@ -41,7 +41,7 @@ impl Names {
     }
 
     /// The positions of the members whose names have this `hash`.
-    pub fn positions(&self, hash: u32) -> impl Iterator<Item = usize> {
+    pub(crate) fn positions(&self, hash: u32) -> impl Iterator<Item = usize> {
         let (mut node, mut used_bits) = (self, 0);
         let entries = loop {
             match node {
@@ -53,7 +53,7 @@ impl Names {
         entries.iter().take_while(move |entry| entry.0 == hash).map(|entry| entry.1 as usize)
     }
 
-    pub fn insert(&mut self, hash: u32, position: usize) {
+    pub(crate) fn insert(&mut self, hash: u32, position: usize) {
         let entry = (hash, position as u32);
         self.change(hash, 0, |entries| {
             entries.reserve_exact(1);
@@ -61,7 +61,7 @@ impl Names {
         });
     }
 
-    pub fn remove(&mut self, hash: u32, position: usize) {
+    pub(crate) fn remove(&mut self, hash: u32, position: usize) {
         self.change(hash, 0, |entries| {
             entries.remove(entries.binary_search(&(hash, position as u32)).expect("every member is filed"));
             entries.shrink_to_fit();

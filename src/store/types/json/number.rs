@@ -22,7 +22,7 @@ impl From<u64> for Number {
 
 impl Number {
     #[inline]
-    pub fn to_f64(self) -> f64 {
+    pub(crate) fn to_f64(self) -> f64 {
         match self {
             Number::Int(int) => int as f64,
             Number::Big(big) => big as f64,
@@ -40,7 +40,7 @@ impl Number {
 
     /// Appends the shortest text that is parsed as this number.
     #[inline]
-    pub fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         self.spell(|text| out.extend_from_slice(text.as_bytes()));
     }
 

@@ -46,19 +46,19 @@ pub(super) const MAX_STRING: usize = MAX_BYTES - 3;
 /// A value within a block.
 #[derive(Clone, Copy)]
 pub(super) struct Packed<'a> {
-    pub tag: u8,
-    pub body: &'a [u8],
+    pub(crate) tag: u8,
+    pub(crate) body: &'a [u8],
 }
 
 impl<'a> Packed<'a> {
     /// The value that fills `block`.
     #[inline]
-    pub fn of(block: &'a [u8]) -> Packed<'a> {
+    pub(crate) fn of(block: &'a [u8]) -> Packed<'a> {
         Packed { tag: block[0], body: &block[1..] }
     }
 
     #[inline]
-    pub fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> Kind {
         match self.tag {
             NULL => Kind::Null,
             FALSE | TRUE => Kind::Boolean,
@@ -71,7 +71,7 @@ impl<'a> Packed<'a> {
     }
 
     #[inline(always)]
-    pub fn number(self) -> Option<Number> {
+    pub(crate) fn number(self) -> Option<Number> {
         Some(match self.tag {
             I8 => Number::Int(i8::from_le_bytes(self.fixed()).into()),
             U8 => Number::Int(self.body[0].into()),
@@ -93,7 +93,7 @@ impl<'a> Packed<'a> {
     }
 
     #[inline]
-    pub fn string(self) -> Option<&'a [u8]> {
+    pub(crate) fn string(self) -> Option<&'a [u8]> {
         match self.tag {
             SHORT.. => Some(self.body),
             PLAIN | ESCAPED => Some(&self.body[2..]),
@@ -103,7 +103,7 @@ impl<'a> Packed<'a> {
 
     /// The items of an array or object, or the bytes of a string.
     #[inline]
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         match self.tag {
             OBJECT..SHORT => length(&self.body[2..]),
             _ => self.string().map_or(0, <[u8]>::len),
@@ -111,7 +111,7 @@ impl<'a> Packed<'a> {
     }
 
     #[inline]
-    pub fn text_len(self) -> usize {
+    pub(crate) fn text_len(self) -> usize {
         match self.tag {
             NULL | TRUE => 4,
             FALSE => 5,
@@ -124,13 +124,13 @@ impl<'a> Packed<'a> {
 
     /// A float that fits 32 bits is always pushed as such, so an array of them is uniform.
     #[inline]
-    pub fn holds_only_f32(self) -> bool {
+    pub(crate) fn holds_only_f32(self) -> bool {
         self.tag == UNIFORM + F32
     }
 
     /// The elements of an array, or the names and values of an object in turn.
     #[inline]
-    pub fn contents(self) -> Contents<'a> {
+    pub(crate) fn contents(self) -> Contents<'a> {
         match self.tag {
             OBJECT..SHORT => {
                 Contents { uniform: self.tag.saturating_sub(UNIFORM), rest: &self.body[HEADER - 1..] }
@@ -158,19 +158,19 @@ pub(super) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    pub fn tagged(bytes: &'a [u8]) -> Contents<'a> {
+    pub(crate) fn tagged(bytes: &'a [u8]) -> Contents<'a> {
         Contents { uniform: 0, rest: bytes }
     }
 
     /// Takes the first `count` values, which must exist.
-    pub fn split_off(&mut self, count: usize) -> Contents<'a> {
+    pub(crate) fn split_off(&mut self, count: usize) -> Contents<'a> {
         let all = self.rest;
         self.advance(count);
         Contents { uniform: self.uniform, rest: &all[..all.len() - self.rest.len()] }
     }
 
     /// The most bytes that [`Contents::push_to`] appends.
-    pub fn tagged_len(&self) -> usize {
+    pub(crate) fn tagged_len(&self) -> usize {
         match self.uniform {
             0 => self.rest.len(),
             tag => self.rest.len() + self.rest.len() / usize::from(WIDTHS[usize::from(tag)]),
@@ -178,7 +178,7 @@ impl<'a> Contents<'a> {
     }
 
     /// Appends the values, each with a tag.
-    pub fn push_to(self, out: &mut Vec<u8>) {
+    pub(crate) fn push_to(self, out: &mut Vec<u8>) {
         match self.uniform {
             0 => out.extend_from_slice(self.rest),
             _ => self.filter_map(Packed::number).for_each(|number| push_number(out, number)),
@@ -186,7 +186,7 @@ impl<'a> Contents<'a> {
     }
 
     /// Skips `count` values, which must exist.
-    pub fn advance(&mut self, count: usize) {
+    pub(crate) fn advance(&mut self, count: usize) {
         match self.uniform {
             0 => self.take(count).for_each(drop),
             tag => self.rest = &self.rest[count * usize::from(WIDTHS[usize::from(tag)])..],

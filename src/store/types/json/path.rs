@@ -115,14 +115,14 @@ fn are_static(steps: &[Segment]) -> bool {
 
 impl Path {
     /// About the most memory that a byte of a path takes when it is parsed, without regular expressions.
-    pub const BYTES_PER_BYTE: usize = 64;
+    pub(crate) const BYTES_PER_BYTE: usize = 64;
 
     /// Parses the only path of a read.
-    pub fn parse(text: &[u8]) -> Result<Path, PathError> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Path, PathError> {
         Path::parse_within(text, &mut Budget::of_read())
     }
 
-    pub fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Path, PathError> {
+    pub(crate) fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Path, PathError> {
         if text.len() > MAX_BYTES {
             return Err(PathError::TooLong);
         } else if text.len() > SHORT_BYTES {
@@ -138,33 +138,33 @@ impl Path {
     }
 
     /// Whether `text` is a legacy path, valid or not.
-    pub fn is_legacy_text(text: &[u8]) -> bool {
+    pub(crate) fn is_legacy_text(text: &[u8]) -> bool {
         !matches!(text, b"$" | [b'$', b'.' | b'[', ..])
     }
 
     /// False if the path with this `text` is surely [static](Path::is_static), or invalid.
-    pub fn may_search(text: &[u8]) -> bool {
+    pub(crate) fn may_search(text: &[u8]) -> bool {
         text.iter().any(|byte| b"*?,:".contains(byte)) || text.windows(2).any(|pair| pair == b"..")
     }
 
     /// Whether the path has the older syntax, without `$`. Commands then reply with a single result.
-    pub fn is_legacy(&self) -> bool {
+    pub(crate) fn is_legacy(&self) -> bool {
         self.is_legacy
     }
 
     /// Whether each step is one name or one index, so that there is at most one match.
-    pub fn is_static(&self) -> bool {
+    pub(crate) fn is_static(&self) -> bool {
         are_static(&self.steps)
     }
 
     /// The path of the parent and the last name, if the path ends with one.
-    pub fn split_name(mut self) -> Option<(Path, String)> {
+    pub(crate) fn split_name(mut self) -> Option<(Path, String)> {
         let Segment::Names(mut names) = self.steps.pop()? else { return None };
         Some((self, names.pop()?))
     }
 
     /// The matches, in order.
-    pub fn select<'a>(
+    pub(crate) fn select<'a>(
         &self,
         document: &'a Json,
         budget: &mut Budget,
@@ -175,7 +175,7 @@ impl Path {
     }
 
     /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)), while `visit` returns true.
-    pub fn visit<'a>(
+    pub(crate) fn visit<'a>(
         &self,
         document: &'a Json,
         budget: &mut Budget,

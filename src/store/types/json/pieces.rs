@@ -14,15 +14,15 @@ const MAX_HEIGHT: usize = 16;
 /// The first byte of a piece. Numbers of other pieces have 64 bits, and are little-endian.
 mod kind {
     /// The text of a whole value.
-    pub const VALUE: u8 = 0;
+    pub(crate) const VALUE: u8 = 0;
     /// The text of an array or object that has some items of a larger one.
-    pub const ITEMS: u8 = 1;
+    pub(crate) const ITEMS: u8 = 1;
     /// Some bytes of a string.
-    pub const BYTES: u8 = 2;
+    pub(crate) const BYTES: u8 = 2;
     /// One item: the number of its value, and that of its name if it has one.
-    pub const ITEM: u8 = 3;
+    pub(crate) const ITEM: u8 = 3;
     /// The numbers of pieces that follow each other.
-    pub const PARTS: u8 = 4;
+    pub(crate) const PARTS: u8 = 4;
 }
 
 /// The primary's side.

@@ -19,14 +19,14 @@ const NODE_BYTES: usize = size_of::<Tree>() + 3 * size_of::<usize>();
 
 #[derive(Clone)]
 pub(super) struct Tree {
-    pub kind: Kind,
-    pub len: usize,
-    pub text_len: usize,
+    pub(crate) kind: Kind,
+    pub(crate) len: usize,
+    pub(crate) text_len: usize,
     /// The allocated bytes, without `names`.
     bytes: usize,
     /// Invariant: the root of an object with more members than a block holds has this, and no other node.
-    pub names: Option<Arc<Names>>,
-    pub body: Body,
+    pub(crate) names: Option<Arc<Names>>,
+    pub(crate) body: Body,
 }
 
 #[derive(Clone)]
@@ -39,12 +39,12 @@ pub(super) enum Body {
 /// An item that is too large for a block.
 #[derive(Clone)]
 pub(super) struct Single {
-    pub name: Option<Json>,
-    pub value: Json,
+    pub(crate) name: Option<Json>,
+    pub(crate) value: Json,
 }
 
 impl Single {
-    pub fn item(&self) -> Item<'_> {
+    pub(crate) fn item(&self) -> Item<'_> {
         Item { name: self.name.as_ref().map(Json::root), value: self.value.root() }
     }
 }
@@ -55,12 +55,12 @@ impl Tree {
         Arc::new(Tree { kind, len, text_len, bytes: NODE_BYTES + bytes, names: None, body })
     }
 
-    pub fn of_block(block: &[u8]) -> Arc<Tree> {
+    pub(crate) fn of_block(block: &[u8]) -> Arc<Tree> {
         let packed = Packed::of(block);
         Tree::new(packed.kind(), packed.len(), packed.text_len(), block.len(), Body::Block(block.into()))
     }
 
-    pub fn of_single(name: Option<Json>, value: Json) -> Arc<Tree> {
+    pub(crate) fn of_single(name: Option<Json>, value: Json) -> Arc<Tree> {
         let kind = if name.is_some() { Kind::Object } else { Kind::Array };
         let text_len = name.as_ref().map_or(0, |name| name.text_len() + 1) + value.text_len() + 2;
         let bytes = size_of::<Single>() + name.as_ref().map_or(0, Json::weight) + value.weight();
@@ -83,7 +83,7 @@ impl Tree {
     }
 
     /// The leaves of a string.
-    pub fn of_string(string: &[u8]) -> Vec<Arc<Tree>> {
+    pub(crate) fn of_string(string: &[u8]) -> Vec<Arc<Tree>> {
         let mut block = Vec::new();
         let leaf = |part: &[u8]| {
             block.clear();
@@ -94,7 +94,7 @@ impl Tree {
     }
 
     /// As few branches as can hold `parts`, evenly filled.
-    pub fn branches(parts: Vec<Arc<Tree>>) -> Vec<Arc<Tree>> {
+    pub(crate) fn branches(parts: Vec<Arc<Tree>>) -> Vec<Arc<Tree>> {
         let count = parts.len().div_ceil(MAX_PARTS);
         let mut parts = parts.into_iter();
         let branch = |done| {
@@ -105,7 +105,7 @@ impl Tree {
     }
 
     /// The value that consists of `parts`, which have one height. It lacks the index of names.
-    pub fn join(kind: Kind, mut parts: Vec<Arc<Tree>>) -> Json {
+    pub(crate) fn join(kind: Kind, mut parts: Vec<Arc<Tree>>) -> Json {
         while parts.len() > 1 {
             parts = Tree::branches(parts);
         }
@@ -118,12 +118,12 @@ impl Tree {
         Node::of_tree(root).to_json()
     }
 
-    pub fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         self.bytes + self.names.as_ref().map_or(0, |_| self.len * BYTES_PER_NAME)
     }
 
     /// Visits the blocks of a string.
-    pub fn each_block(&self, visit: &mut impl FnMut(Packed)) {
+    pub(crate) fn each_block(&self, visit: &mut impl FnMut(Packed)) {
         match &self.body {
             Body::Block(block) => visit(Packed::of(block)),
             Body::Branch(parts) => parts.iter().for_each(|part| part.each_block(visit)),
@@ -132,14 +132,14 @@ impl Tree {
     }
 
     /// The bytes of a string.
-    pub fn joined(&self) -> Vec<u8> {
+    pub(crate) fn joined(&self) -> Vec<u8> {
         let mut string = Vec::with_capacity(self.len);
         self.each_block(&mut |block| string.extend_from_slice(block.string().unwrap_or_default()));
         string
     }
 
     /// What replaces this part of a string when `more` is appended.
-    pub fn appended(&self, more: &[u8]) -> Vec<Arc<Tree>> {
+    pub(crate) fn appended(&self, more: &[u8]) -> Vec<Arc<Tree>> {
         match &self.body {
             Body::Branch(parts) if let [others @ .., last] = &**parts => {
                 Tree::branches(others.iter().cloned().chain(last.appended(more)).collect())
@@ -149,7 +149,12 @@ impl Tree {
     }
 
     /// See [`Json::defragment_from`].
-    pub fn defragment(tree: &mut Arc<Tree>, mut start: u128, done: &mut u128, mover: &mut Mover) -> bool {
+    pub(crate) fn defragment(
+        tree: &mut Arc<Tree>,
+        mut start: u128,
+        done: &mut u128,
+        mover: &mut Mover,
+    ) -> bool {
         let end = start + tree.bytes as u128;
         if end <= *done {
             return true;

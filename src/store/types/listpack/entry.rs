@@ -18,7 +18,7 @@ pub enum Element<'a> {
 
 impl<'a> Element<'a> {
     /// The text of the element. An integer is formatted into `buffer`.
-    pub fn as_bytes(self, buffer: &'a mut itoa::Buffer) -> &'a [u8] {
+    pub(crate) fn as_bytes(self, buffer: &'a mut itoa::Buffer) -> &'a [u8] {
         match self {
             Element::Str(text) => text,
             Element::Int(number) => buffer.format(number).as_bytes(),
@@ -26,17 +26,17 @@ impl<'a> Element<'a> {
     }
 
     /// Appends the text of the element to `out`.
-    pub fn append_to(self, out: &mut Vec<u8>) {
+    pub(crate) fn append_to(self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.as_bytes(&mut itoa::Buffer::new()));
     }
 
     /// The text of the element, owned.
-    pub fn to_vec(self) -> Vec<u8> {
+    pub(crate) fn to_vec(self) -> Vec<u8> {
         self.as_bytes(&mut itoa::Buffer::new()).to_vec()
     }
 
     /// Length of the text in bytes.
-    pub fn text_len(self) -> usize {
+    pub(crate) fn text_len(self) -> usize {
         match self {
             Element::Str(text) => text.len(),
             Element::Int(number) => {
@@ -48,7 +48,7 @@ impl<'a> Element<'a> {
 
     /// The element as an integer, if its text is the canonical form of one.
     #[inline]
-    pub fn int(self) -> Option<i64> {
+    pub(crate) fn int(self) -> Option<i64> {
         match self {
             Element::Str(text) => parse_i64(text),
             Element::Int(number) => Some(number),
@@ -56,7 +56,7 @@ impl<'a> Element<'a> {
     }
 
     /// Whether the text of the element is `text`. To compare many elements with one text, use a [`Needle`].
-    pub fn eq_bytes(self, text: &[u8]) -> bool {
+    pub(crate) fn eq_bytes(self, text: &[u8]) -> bool {
         match self {
             Element::Str(own) => own == text,
             Element::Int(number) => parse_i64(text) == Some(number),
@@ -64,13 +64,13 @@ impl<'a> Element<'a> {
     }
 
     /// Compares the texts of two elements.
-    pub fn cmp_text(self, other: Element<'_>) -> Ordering {
+    pub(crate) fn cmp_text(self, other: Element<'_>) -> Ordering {
         let (mut ours, mut theirs) = (itoa::Buffer::new(), itoa::Buffer::new());
         self.as_bytes(&mut ours).cmp(other.as_bytes(&mut theirs))
     }
 
     /// Size of the element in a listpack, in bytes.
-    pub fn packed_len(self) -> usize {
+    pub(crate) fn packed_len(self) -> usize {
         Encoded::new(self).packed_len()
     }
 }
@@ -118,7 +118,7 @@ impl From<i64> for Element<'_> {
 
 /// A text to search for, prepared for comparison with many elements.
 #[derive(Clone, Copy, Debug)]
-pub struct Needle<'a> {
+pub(crate) struct Needle<'a> {
     text: &'a [u8],
     int: Option<i64>,
     /// The encoded entry of a short text, `spelled_len` bytes long.
@@ -132,7 +132,7 @@ const SHORT_TEXT: usize = 0x3F;
 impl<'a> Needle<'a> {
     /// Prepares a search for `text`.
     #[inline]
-    pub fn new(text: &'a [u8]) -> Self {
+    pub(crate) fn new(text: &'a [u8]) -> Self {
         let mut needle = Needle { text, int: parse_i64(text), spelled: [0; SHORT_TEXT + 2], spelled_len: 0 };
         if needle.int.is_none() && (2..=SHORT_TEXT).contains(&text.len()) {
             needle.spelled_len = text.len() + 2;
@@ -164,7 +164,7 @@ impl<'a> Needle<'a> {
 
     /// Whether `element` has this text.
     #[inline]
-    pub fn matches(&self, element: Element<'_>) -> bool {
+    pub(crate) fn matches(&self, element: Element<'_>) -> bool {
         match element {
             Element::Str(text) => text.len() == self.text.len() && self.is(text),
             Element::Int(number) => self.int == Some(number),

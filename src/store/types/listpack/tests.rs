@@ -233,11 +233,6 @@ proptest! {
             match (op, position) {
                 (0, _) => { listpack.push_front(&text); model.insert(0, text); }
                 (1, Some(position)) => { listpack.insert_before(position, &text); model.insert(at, text); }
-                (2, Some(position)) => {
-                    let new = listpack.insert_after(position, &text);
-                    prop_assert_eq!(listpack.at(new).to_vec(), &text[..]);
-                    model.insert(at + 1, text);
-                }
                 (3, Some(position)) => { listpack.replace(position, &text); model[at] = text; }
                 (4, Some(position)) => {
                     let next = listpack.remove(position);

@@ -19,34 +19,34 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     /// The consumer that received the entry; `None` if it has given the entry back.
-    pub consumer: Option<Arc<[u8]>>,
+    pub(crate) consumer: Option<Arc<[u8]>>,
     /// Time of the last delivery, as Unix time in ms. Without a consumer it is far below 0, and ascends in the order
     /// in which the entries were given back.
-    pub delivered_ms: i64,
+    pub(crate) delivered_ms: i64,
     /// Number of deliveries.
-    pub deliveries: u64,
+    pub(crate) deliveries: u64,
 }
 
 impl Pending {
     /// The time of the last delivery as clients and dumps have it: 0 without a consumer.
-    pub fn shown_ms(&self) -> i64 {
+    pub(crate) fn shown_ms(&self) -> i64 {
         if self.consumer.is_some() { self.delivered_ms } else { 0 }
     }
 }
 
 /// A consumer of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Consumer {
+pub(crate) struct Consumer {
     /// Time of the consumer's last request, as Unix time in ms.
-    pub seen_ms: i64,
+    pub(crate) seen_ms: i64,
     /// Time of the last delivery to the consumer, as Unix time in ms; -1 for never.
-    pub active_ms: i64,
+    pub(crate) active_ms: i64,
     pending: usize,
 }
 
 impl Consumer {
     /// Number of entries this consumer has not acknowledged.
-    pub fn pending_len(&self) -> usize {
+    pub(crate) fn pending_len(&self) -> usize {
         self.pending
     }
 }
@@ -55,9 +55,9 @@ impl Consumer {
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The id of the last entry delivered to any consumer.
-    pub last_id: StreamId,
+    pub(crate) last_id: StreamId,
     /// Number of entries delivered up to `last_id`, if known.
-    pub entries_read: Option<u64>,
+    pub(crate) entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     /// The pending entries of each consumer, for groups in which these have been asked for.
@@ -109,24 +109,28 @@ pub(super) enum GroupChange {
 
 impl Group {
     /// A group that starts after `last_id`.
-    pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
+    pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
         Group { last_id, entries_read, ..Group::default() }
     }
 
     /// The entries that are not acknowledged, ordered by id.
-    pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
+    pub(crate) fn pending(&self) -> &BTreeMap<StreamId, Pending> {
         &self.pending
     }
 
     /// The ids of the entries that the consumer `name` has not acknowledged, from `start` on.
-    pub fn pending_of(&self, name: &[u8], start: StreamId) -> impl Iterator<Item = &StreamId> + use<'_> {
+    pub(crate) fn pending_of(
+        &self,
+        name: &[u8],
+        start: StreamId,
+    ) -> impl Iterator<Item = &StreamId> + use<'_> {
         let has_any = self.consumers.get(name).is_some_and(|consumer| consumer.pending > 0);
         let ids = has_any.then(|| &self.by_consumer()[name]);
         ids.into_iter().flat_map(move |ids| ids.range(start..))
     }
 
     /// The ids of the pending entries of each consumer that has any, without leaving an index behind.
-    pub fn pending_of_all(&self) -> BTreeMap<&Arc<[u8]>, Vec<StreamId>> {
+    pub(crate) fn pending_of_all(&self) -> BTreeMap<&Arc<[u8]>, Vec<StreamId>> {
         let mut ids: BTreeMap<_, Vec<StreamId>> = BTreeMap::new();
         for (id, pending) in &self.pending {
             pending.consumer.iter().for_each(|name| ids.entry(name).or_default().push(*id));
@@ -163,12 +167,12 @@ impl Group {
     }
 
     /// Number of pending entries without a consumer.
-    pub fn released_len(&self) -> usize {
+    pub(crate) fn released_len(&self) -> usize {
         self.pending.len() - self.consumers.values().map(|consumer| consumer.pending).sum::<usize>()
     }
 
     /// A copy in which no entry is pending.
-    pub fn without_pending(&self) -> Group {
+    pub(crate) fn without_pending(&self) -> Group {
         let idle = |consumer: &Consumer| Consumer { pending: 0, ..*consumer };
         let consumers =
             self.consumers.iter().map(|(name, consumer)| (name.clone(), idle(consumer))).collect();
@@ -222,12 +226,12 @@ impl Group {
     }
 
     /// The consumers by name.
-    pub fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
+    pub(crate) fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
         &self.consumers
     }
 
     /// The consumer `name`, marked as seen at `now_ms`. Creates it if necessary and returns whether it did.
-    pub fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
+    pub(crate) fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
         self.save_consumer(name);
         let new = !self.consumers.contains_key(name);
         if new {
@@ -241,7 +245,7 @@ impl Group {
 
     /// Records that `id` was delivered to `consumer`, which must exist, and removes it from its previous
     /// consumer.
-    pub fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: i64, deliveries: u64) {
+    pub(crate) fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: i64, deliveries: u64) {
         // Most entries are new, which is known without a search.
         if self.pending.last_key_value().is_some_and(|(last, _)| id <= *last) {
             self.forget(id);
@@ -257,7 +261,7 @@ impl Group {
 
     /// Makes `id` pending without a consumer: whoever asks for idle entries may have it at once. It comes
     /// after those given back before, so that an entry that fails again and again does not keep them waiting.
-    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+    pub(crate) fn release(&mut self, id: StreamId, deliveries: u64) {
         self.forget(id);
         let last = self.by_time().range(..(i64::MIN / 2, StreamId::MIN)).next_back();
         let delivered_ms = last.map_or(i64::MIN, |(delivered_ms, _)| delivered_ms + 1);
@@ -280,13 +284,13 @@ impl Group {
     }
 
     /// The pending entries by time of delivery, each with that time.
-    pub fn by_time(&self) -> &BTreeSet<(i64, StreamId)> {
+    pub(crate) fn by_time(&self) -> &BTreeSet<(i64, StreamId)> {
         let all = self.pending.iter().map(|(id, pending)| (pending.delivered_ms, *id));
         self.by_time.get_or_init(|| all.collect())
     }
 
     /// Records another delivery of a pending `id` to the same consumer.
-    pub fn redeliver(&mut self, id: StreamId, now_ms: i64) {
+    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: i64) {
         if let Some(mut pending) = self.remove(id) {
             pending.delivered_ms = now_ms;
             pending.deliveries += 1;
@@ -295,7 +299,7 @@ impl Group {
     }
 
     /// Removes `id` from the pending entries; returns false if it was not pending.
-    pub fn forget(&mut self, id: StreamId) -> bool {
+    pub(crate) fn forget(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.remove(id) else { return false };
         let Some(name) = pending.consumer else { return true };
         self.save_consumer(&name);
@@ -322,7 +326,7 @@ impl Group {
 
     /// Removes a consumer and its pending entries; returns how many were pending, or `None` if there is no
     /// such consumer.
-    pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let ids: Vec<StreamId> = self.pending_of(name, StreamId::MIN).copied().collect();
         ids.into_iter().for_each(|id| drop(self.remove(id)));
         if let Some(by_consumer) = self.by_consumer.get_mut() {
@@ -339,7 +343,7 @@ impl Group {
 
     /// Approximate allocated bytes. Takes time proportional to the number of consumers, not of pending
     /// entries.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         let consumers: usize = self.consumers.keys().map(|name| name.len() + 96).sum();
         let indexes = self.by_consumer.get().map_or(0, |_| 24) + self.by_time.get().map_or(0, |_| 32);
         consumers + self.pending.len() * (72 + indexes)

@@ -26,12 +26,12 @@ const MASTER_NUMBERS: usize = 4;
 #[derive(Clone)]
 pub(super) struct Node {
     /// No entry has a lower id.
-    pub first: StreamId,
-    pub listpack: Listpack,
+    pub(crate) first: StreamId,
+    pub(crate) listpack: Listpack,
     /// The bytes that trailers would take. They count for the size of a node, so that nodes end where those of Redis
     /// do: an approximate trim shows that.
     trailers: usize,
-    pub stamp: Stamp,
+    pub(crate) stamp: Stamp,
 }
 
 /// The decoded master entry.
@@ -46,7 +46,7 @@ struct Master {
 
 /// The location of an entry in a node.
 pub(super) struct Slot {
-    pub id: StreamId,
+    pub(crate) id: StreamId,
     flags: i64,
     /// Position of the flags.
     at: usize,
@@ -62,7 +62,7 @@ pub(super) struct Slot {
 
 /// The fields of an entry, each with its value.
 #[derive(Clone)]
-pub struct Pairs<'n> {
+pub(crate) struct Pairs<'n> {
     /// The fields, unless they are among the `body`.
     names: Option<Iter<'n>>,
     body: Iter<'n>,
@@ -88,7 +88,10 @@ impl ExactSizeIterator for Pairs<'_> {}
 
 impl Node {
     /// A node for `pairs`, whose first entry will have the id `first`.
-    pub fn new<'a>(first: StreamId, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Node {
+    pub(crate) fn new<'a>(
+        first: StreamId,
+        pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    ) -> Node {
         let zero = [Element::Int(0), Element::Int(0), Element::Int(pairs.clone().count() as i64)];
         let names = pairs.map(|(field, _)| Element::from(field));
         let listpack = Listpack::of(zero.into_iter().chain(names).chain([Element::Int(0)]));
@@ -96,7 +99,7 @@ impl Node {
     }
 
     /// Number of entries that are not deleted.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.counts()[0] as u64
     }
 
@@ -107,7 +110,7 @@ impl Node {
     }
 
     /// Whether an entry with these `pairs` may be added.
-    pub fn has_room<'a>(
+    pub(crate) fn has_room<'a>(
         &self,
         pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
         limits: StreamLimits,
@@ -120,7 +123,11 @@ impl Node {
     }
 
     /// Adds an entry behind all others.
-    pub fn push<'a>(&mut self, id: StreamId, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) {
+    pub(crate) fn push<'a>(
+        &mut self,
+        id: StreamId,
+        pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    ) {
         self.stamp = Stamp::default();
         let master = self.master();
         let fields = pairs.clone().count();
@@ -152,7 +159,7 @@ impl Node {
     }
 
     /// Where the entries are that are not deleted.
-    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
         self.all_slots().filter(|slot| slot.flags & DELETED == 0)
     }
 
@@ -168,7 +175,7 @@ impl Node {
 
     /// The entry at `slot`.
     #[inline]
-    pub fn entry(&self, slot: &Slot) -> Entry<'_> {
+    pub(crate) fn entry(&self, slot: &Slot) -> Entry<'_> {
         let names = (slot.flags & SAME_FIELDS != 0).then(|| self.listpack.iter_from(slot.names));
         Entry {
             id: slot.id,
@@ -177,7 +184,7 @@ impl Node {
     }
 
     /// A copy with each entry that `is_wanted`. It also has the first, so that it is never empty.
-    pub fn excerpt(&self, mut is_wanted: impl FnMut(StreamId) -> bool) -> Node {
+    pub(crate) fn excerpt(&self, mut is_wanted: impl FnMut(StreamId) -> bool) -> Node {
         let kept =
             Vec::from_iter(self.slots().enumerate().filter(|(nth, slot)| is_wanted(slot.id) || *nth == 0));
         if 2 * kept.len() as u64 >= self.len() {
@@ -195,7 +202,7 @@ impl Node {
     }
 
     /// Marks entries as deleted.
-    pub fn delete(&mut self, slots: &[Slot]) {
+    pub(crate) fn delete(&mut self, slots: &[Slot]) {
         self.stamp = Stamp::default();
         // Entries are marked from last to first, and the counts at the front are updated at the end, because a
         // change of length moves everything after it.
@@ -206,12 +213,12 @@ impl Node {
     }
 
     /// The node in Redis's format.
-    pub fn to_dump(&self) -> Listpack {
+    pub(crate) fn to_dump(&self) -> Listpack {
         self.with_trailers().to_listpack(&self.listpack)
     }
 
     /// [`Node::to_dump`] without copies of large entries.
-    pub fn with_trailers(&self) -> Spliced {
+    pub(crate) fn with_trailers(&self) -> Spliced {
         let (mut dump, master) = (Spliced::new(self.listpack.byte_len() + self.trailers), self.master());
         let start = self.listpack.first().expect("a node has a master entry");
         dump.take(&self.listpack, start..master.entries, MASTER_NUMBERS + master.fields);
@@ -225,7 +232,7 @@ impl Node {
 
     /// Reads an untrusted node in Redis's format; `None` if it is malformed. Also returns the id of the last entry that
     /// is not deleted, if there is one.
-    pub fn from_dump(first: StreamId, dump: &Listpack) -> Option<(Node, Option<StreamId>)> {
+    pub(crate) fn from_dump(first: StreamId, dump: &Listpack) -> Option<(Node, Option<StreamId>)> {
         let number = |rest: &mut Iter| rest.next()?.int();
         // No listpack has so many elements, and sums of such sizes do not overflow.
         let size = |rest: &mut Iter| usize::try_from(number(rest)?).ok().filter(|n| *n < Listpack::MAX_BYTES);

@@ -4,19 +4,19 @@ use super::StreamId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The name that its producer has given a message, and the id of the entry.
-pub type Message = (Box<[u8]>, StreamId);
+pub(crate) type Message = (Box<[u8]>, StreamId);
 
 /// The messages that a stream remembers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Producers {
+pub(crate) struct Producers {
     /// How long a message is remembered, in seconds.
-    pub duration_s: u64,
+    pub(crate) duration_s: u64,
     /// Maximum number of messages remembered for each producer.
-    pub most: u64,
+    pub(crate) most: u64,
     /// Number of messages added.
-    pub added: u64,
+    pub(crate) added: u64,
     /// Number of messages that were sent again.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
     /// The messages of each producer, ordered by id.
     messages: BTreeMap<Box<[u8]>, VecDeque<Message>>,
     /// The time of the last search for producers without recent messages.
@@ -48,17 +48,17 @@ impl Default for Producers {
 
 impl Producers {
     /// The longest time for which messages may be remembered, in seconds.
-    pub const MAX_DURATION_S: u64 = 86_400;
+    pub(crate) const MAX_DURATION_S: u64 = 86_400;
 
     /// The entry of a message that is remembered at `now_ms`.
-    pub fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
+    pub(crate) fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
         let mut recent = self.messages.get(producer)?.iter().rev();
         let (_, id) = recent.find(|(known, _)| **known == *name)?;
         Some(*id).filter(|id| id.ms >= self.oldest_ms(now_ms))
     }
 
     /// Remembers a message that has become the entry `id`.
-    pub fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
+    pub(crate) fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
         self.insert(producer, name, id);
     }
 
@@ -86,12 +86,7 @@ impl Producers {
         }
     }
 
-    /// Forgets all messages.
-    pub fn forget(&mut self) {
-        self.clear();
-    }
-
-    /// [`Producers::forget`], which returns what it has changed.
+    /// Forgets all messages. Returns what it has changed.
     pub(super) fn clear(&mut self) -> MessagesChange {
         MessagesChange { forgotten: std::mem::take(&mut self.messages).into_iter().collect(), added: None }
     }
@@ -118,12 +113,12 @@ impl Producers {
     }
 
     /// The messages of each producer, some of which may be too old to count.
-    pub fn messages(&self) -> &BTreeMap<Box<[u8]>, VecDeque<Message>> {
+    pub(crate) fn messages(&self) -> &BTreeMap<Box<[u8]>, VecDeque<Message>> {
         &self.messages
     }
 
     /// The number of producers with messages that are remembered at `now_ms`, and of these messages.
-    pub fn count(&self, now_ms: u64) -> (usize, usize) {
+    pub(crate) fn count(&self, now_ms: u64) -> (usize, usize) {
         let oldest_ms = self.oldest_ms(now_ms);
         let fresh =
             |messages: &VecDeque<Message>| messages.iter().filter(|(_, id)| id.ms >= oldest_ms).count();
@@ -138,7 +133,7 @@ impl Producers {
     }
 
     /// Approximate allocated bytes.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         let of_message = |(name, _): &Message| size_of::<Message>() + name.len().max(16);
         let mut bytes = size_of::<Producers>();
         for (name, messages) in &self.messages {

@@ -18,13 +18,13 @@ impl Stream {
 
     /// Number of entries added up to and including `id`, if it can be determined (for XINFO and the lag of a
     /// group).
-    pub fn entries_read_at(&self, id: StreamId) -> Option<u64> {
+    pub(crate) fn entries_read_at(&self, id: StreamId) -> Option<u64> {
         self.added_until(id, self.first_id())
     }
 
     /// Number of entries a group has read after it also receives `ids`. Before, it had read up to `last`,
     /// which was the `read`-th entry if known.
-    pub fn entries_read_with(
+    pub(crate) fn entries_read_with(
         &self,
         ids: &[StreamId],
         mut last: StreamId,
@@ -79,7 +79,7 @@ impl Stream {
     }
 
     /// Whether an entry between `start` and `end` (default: the last id) was deleted.
-    pub fn has_tombstones(&self, start: StreamId, end: Option<StreamId>) -> bool {
+    pub(crate) fn has_tombstones(&self, start: StreamId, end: Option<StreamId>) -> bool {
         let any = self.len > 0 && self.max_deleted_id != StreamId::MIN;
         any && self.max_deleted_id >= start && self.max_deleted_id <= end.unwrap_or(StreamId::MAX)
     }

@@ -1,3 +1,4 @@
+use super::group::{Consumer, Pending};
 use super::*;
 use crate::store::types::listpack::Element;
 

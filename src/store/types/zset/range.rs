@@ -8,24 +8,25 @@ use crate::text::number::parse_f64;
 
 /// Scores from `min` to `max`. Empty if `min` is greater than `max`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ScoreRange {
+pub(crate) struct ScoreRange {
     /// The lower bound. Never NaN.
-    pub min: f64,
+    pub(crate) min: f64,
     /// The upper bound. Never NaN.
-    pub max: f64,
+    pub(crate) max: f64,
     /// Whether `min` itself is excluded.
-    pub min_exclusive: bool,
+    pub(crate) min_exclusive: bool,
     /// Whether `max` itself is excluded.
-    pub max_exclusive: bool,
+    pub(crate) max_exclusive: bool,
 }
 
 impl ScoreRange {
     /// All scores.
-    pub const ALL: ScoreRange =
+    #[cfg(test)]
+    pub(crate) const ALL: ScoreRange =
         ScoreRange { min: f64::NEG_INFINITY, max: f64::INFINITY, min_exclusive: false, max_exclusive: false };
 
     /// Parses two bounds: a number, `-inf` or `+inf`, preceded by `(` if it is exclusive.
-    pub fn parse(min: &[u8], max: &[u8]) -> Option<ScoreRange> {
+    pub(crate) fn parse(min: &[u8], max: &[u8]) -> Option<ScoreRange> {
         let (min, min_exclusive) = parse_score_bound(min)?;
         let (max, max_exclusive) = parse_score_bound(max)?;
         Some(ScoreRange { min, max, min_exclusive, max_exclusive })
@@ -33,18 +34,19 @@ impl ScoreRange {
 
     /// Whether the range is after `score`.
     #[inline]
-    pub fn is_after(&self, score: f64) -> bool {
+    pub(crate) fn is_after(&self, score: f64) -> bool {
         if self.min_exclusive { score <= self.min } else { score < self.min }
     }
 
     /// Whether the range is before `score`.
     #[inline]
-    pub fn is_before(&self, score: f64) -> bool {
+    pub(crate) fn is_before(&self, score: f64) -> bool {
         if self.max_exclusive { score >= self.max } else { score > self.max }
     }
 
     /// Whether `score` is in the range.
-    pub fn contains(&self, score: f64) -> bool {
+    #[cfg(test)]
+    pub(crate) fn contains(&self, score: f64) -> bool {
         !self.is_after(score) && !self.is_before(score)
     }
 }
@@ -67,7 +69,7 @@ fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
 
 /// One end of a [`LexRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LexBound<'a> {
+pub(crate) enum LexBound<'a> {
     /// Before all members: `-`.
     Lowest,
     /// From or up to this member, inclusive: `[member`.
@@ -80,7 +82,7 @@ pub enum LexBound<'a> {
 
 impl<'a> LexBound<'a> {
     /// Parses one bound.
-    pub fn parse(text: &'a [u8]) -> Option<LexBound<'a>> {
+    pub(crate) fn parse(text: &'a [u8]) -> Option<LexBound<'a>> {
         match text {
             b"-" => Some(LexBound::Lowest),
             b"+" => Some(LexBound::Highest),
@@ -93,21 +95,21 @@ impl<'a> LexBound<'a> {
 
 /// Members from `min` to `max` in byte order. Empty if `min` is greater than `max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LexRange<'a> {
+pub(crate) struct LexRange<'a> {
     /// The lower bound.
-    pub min: LexBound<'a>,
+    pub(crate) min: LexBound<'a>,
     /// The upper bound.
-    pub max: LexBound<'a>,
+    pub(crate) max: LexBound<'a>,
 }
 
 impl<'a> LexRange<'a> {
     /// Parses two bounds: `-`, `+`, `[member` or `(member`.
-    pub fn parse(min: &'a [u8], max: &'a [u8]) -> Option<LexRange<'a>> {
+    pub(crate) fn parse(min: &'a [u8], max: &'a [u8]) -> Option<LexRange<'a>> {
         Some(LexRange { min: LexBound::parse(min)?, max: LexBound::parse(max)? })
     }
 
     /// Whether the range is after `member`.
-    pub fn is_after(&self, member: &[u8]) -> bool {
+    pub(crate) fn is_after(&self, member: &[u8]) -> bool {
         match self.min {
             LexBound::Lowest => false,
             LexBound::Inclusive(min) => member < min,
@@ -117,7 +119,7 @@ impl<'a> LexRange<'a> {
     }
 
     /// Whether the range is before `member`.
-    pub fn is_before(&self, member: &[u8]) -> bool {
+    pub(crate) fn is_before(&self, member: &[u8]) -> bool {
         match self.max {
             LexBound::Lowest => true,
             LexBound::Inclusive(max) => member > max,
@@ -127,7 +129,8 @@ impl<'a> LexRange<'a> {
     }
 
     /// Whether `member` is in the range.
-    pub fn contains(&self, member: &[u8]) -> bool {
+    #[cfg(test)]
+    pub(crate) fn contains(&self, member: &[u8]) -> bool {
         !self.is_after(member) && !self.is_before(member)
     }
 }

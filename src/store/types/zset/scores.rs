@@ -84,12 +84,12 @@ pub(super) struct Scores {
 
 impl Scores {
     /// No scores.
-    pub fn new() -> Scores {
+    pub(crate) fn new() -> Scores {
         Scores { bytes: Block::of(&[0; HEADER]) }
     }
 
     /// These scores, with a single allocation.
-    pub fn of(scores: impl Iterator<Item = f64> + Clone) -> Scores {
+    pub(crate) fn of(scores: impl Iterator<Item = f64> + Clone) -> Scores {
         let holds_all = |width: &Width| scores.clone().all(|score| width.holds(score));
         let width = Width::ALL.into_iter().find(holds_all).unwrap_or(Width::F64);
         let mut bytes = vec![0; HEADER + scores.clone().count() * width.bytes()];
@@ -101,29 +101,29 @@ impl Scores {
 
     /// The address of the block. Does not access the block.
     #[inline]
-    pub fn start(&self) -> *const u8 {
+    pub(crate) fn start(&self) -> *const u8 {
         self.bytes.start()
     }
 
     /// Size of the block in bytes.
-    pub fn byte_len(&self) -> usize {
+    pub(crate) fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         (self.bytes.len() - HEADER) >> self.width().bytes().ilog2()
     }
 
     /// The score at `rank`, which must exist.
     #[inline]
-    pub fn at(&self, rank: usize) -> f64 {
+    pub(crate) fn at(&self, rank: usize) -> f64 {
         self.width().read(&self.bytes[self.offset(rank)..])
     }
 
     /// The number of scores at the start for which `is_low` holds. It must hold for none after those.
     #[inline]
-    pub fn count_while(&self, is_low: impl Fn(f64) -> bool) -> usize {
+    pub(crate) fn count_while(&self, is_low: impl Fn(f64) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
@@ -133,7 +133,7 @@ impl Scores {
     }
 
     /// Replaces the scores of `ranks` with one, or with none.
-    pub fn splice(&mut self, ranks: Range<usize>, score: Option<f64>) {
+    pub(crate) fn splice(&mut self, ranks: Range<usize>, score: Option<f64>) {
         let (width, at) = (self.width(), self.offset(ranks.start));
         if score.is_some_and(|score| !width.holds(score)) {
             let old = |ranks: Range<usize>| ranks.map(|rank| self.at(rank));

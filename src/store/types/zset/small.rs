@@ -24,18 +24,18 @@ pub(super) struct Small {
 /// Where a member is, or belongs. Valid until the set changes.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
-    pub rank: usize,
+    pub(crate) rank: usize,
     /// The position in the listpack.
     position: usize,
 }
 
 impl Small {
-    pub fn new() -> Small {
+    pub(crate) fn new() -> Small {
         Small { members: Listpack::new(), scores: Scores::new() }
     }
 
     /// A set of `members`, which must be unique and in order; `None` if it would not be small.
-    pub fn of<'a>(
+    pub(crate) fn of<'a>(
         members: impl Iterator<Item = (Element<'a>, f64)> + Clone,
         limits: ZSetLimits,
     ) -> Option<Small> {
@@ -54,7 +54,7 @@ impl Small {
 
     /// Alternating members and scores, as Redis dumps them: a score is an integer if it is one and not huge, otherwise
     /// text.
-    pub fn to_listpack(&self) -> Listpack {
+    pub(crate) fn to_listpack(&self) -> Listpack {
         const HUGE: f64 = (1u64 << 62) as f64;
         let (mut draft, mut text) = (Draft::new(self.allocated_bytes() + 2 * self.len()), Vec::new());
         for (member, score) in self.iter(0..self.len(), false) {
@@ -71,36 +71,36 @@ impl Small {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.scores.len()
     }
 
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.members.byte_len() + self.scores.byte_len()
     }
 
     /// Prefetches the first `lines` cache lines of the members, and their scores.
     #[inline]
-    pub fn prefetch(&self, lines: usize) {
+    pub(crate) fn prefetch(&self, lines: usize) {
         prefetch_lines(self.members.start(), lines);
         prefetch_lines(self.scores.start(), lines.div_ceil(2));
     }
 
     /// Whether the set stays small with `member`, which is new.
-    pub fn has_room(&self, member: &[u8], limits: ZSetLimits) -> bool {
+    pub(crate) fn has_room(&self, member: &[u8], limits: ZSetLimits) -> bool {
         self.len() < limits.max_listpack_entries
             && member.len() <= limits.max_listpack_value
             && self.members.fits(member.len() + (self.len() + 1) * SCORE_BYTES)
     }
 
     /// Where `member` is, and its score.
-    pub fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
+    pub(crate) fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
         let (position, rank) = self.members.locate(member)?;
         Some((Place { rank, position }, self.scores.at(rank)))
     }
 
     /// Inserts a member that is not in the set.
-    pub fn insert(&mut self, member: &[u8], score: f64) {
+    pub(crate) fn insert(&mut self, member: &[u8], score: f64) {
         debug_assert!(!score.is_nan());
         let Place { rank, position } = self.place_for(member, score);
         self.members.insert_before(position, member);
@@ -109,7 +109,7 @@ impl Small {
     }
 
     /// Changes the score of `member`, which is at `place`.
-    pub fn rescore(&mut self, place: Place, member: &[u8], score: f64) {
+    pub(crate) fn rescore(&mut self, place: Place, member: &[u8], score: f64) {
         let rank = place.rank;
         let stays = (rank == 0 || self.scores.at(rank - 1) < score)
             && (rank + 1 == self.len() || score < self.scores.at(rank + 1));
@@ -121,26 +121,26 @@ impl Small {
         }
     }
 
-    pub fn remove(&mut self, Place { rank, position }: Place) {
+    pub(crate) fn remove(&mut self, Place { rank, position }: Place) {
         self.members.remove_at(position, 1);
         self.scores.splice(rank..rank + 1, None);
     }
 
     /// Removes the members of `ranks`, which must exist.
-    pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) {
         self.members.remove_range(ranks.start as isize, ranks.len());
         self.scores.splice(ranks, None);
         debug_assert_eq!(self.members.len(), self.scores.len());
     }
 
     /// The ranks of the first score that is not below `range`, and of the first that is above it.
-    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+    pub(crate) fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
         let start = self.scores.count_while(|score| range.is_after(score));
         start..self.scores.count_while(|score| !range.is_before(score))
     }
 
     /// The members of `ranks`, which must exist, with their scores.
-    pub fn iter(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
+    pub(crate) fn iter(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
         let first = if reverse { ranks.clone().next_back() } else { ranks.clone().next() };
         let members = match first.and_then(|rank| self.members.seek(rank as isize)) {
             Some(position) if reverse => self.members.iter_through(position),

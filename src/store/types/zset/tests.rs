@@ -1,3 +1,4 @@
+use super::range::LexBound;
 use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

@@ -35,8 +35,8 @@ const STEP: usize = 8;
 /// A score and a reference to its member.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
-    pub score: f64,
-    pub member: MemberRef,
+    pub(crate) score: f64,
+    pub(crate) member: MemberRef,
 }
 
 /// The entries of a sorted set in order.
@@ -59,16 +59,16 @@ struct Inner {
 }
 
 impl ScoreTree {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         ScoreTree { root: Node::empty(), len: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Inserts an entry that is not in the tree.
-    pub fn insert(&mut self, entry: Entry) {
+    pub(crate) fn insert(&mut self, entry: Entry) {
         debug_assert!(!entry.score.is_nan());
         if let Some(right) = self.root.insert(entry) {
             let left = mem::replace(&mut self.root, Node::empty());
@@ -81,7 +81,7 @@ impl ScoreTree {
     }
 
     /// Changes the score of the entry (`old`, `member`).
-    pub fn rescore(&mut self, old: f64, member: MemberRef, score: f64) {
+    pub(crate) fn rescore(&mut self, old: f64, member: MemberRef, score: f64) {
         let entry = Entry { score, member };
         if !self.root.rescore_within_leaf(old, entry) {
             let rank = self.rank(old, member.bytes());
@@ -93,7 +93,7 @@ impl ScoreTree {
     /// Number of entries before a boundary in the order. `search` returns how many of the given entries are
     /// before the boundary.
     #[inline]
-    pub fn border(&self, search: impl Fn(&[Entry]) -> usize) -> usize {
+    pub(crate) fn border(&self, search: impl Fn(&[Entry]) -> usize) -> usize {
         let mut rank = 0;
         let mut node = &self.root;
         loop {
@@ -111,12 +111,12 @@ impl ScoreTree {
     }
 
     /// The rank of (`score`, `member`), or the rank it would have.
-    pub fn rank(&self, score: f64, member: &[u8]) -> usize {
+    pub(crate) fn rank(&self, score: f64, member: &[u8]) -> usize {
         self.border(|entries| place(entries, score, member))
     }
 
     /// The entry at a rank.
-    pub fn get(&self, rank: usize) -> Option<&Entry> {
+    pub(crate) fn get(&self, rank: usize) -> Option<&Entry> {
         if rank >= self.len {
             return None;
         }
@@ -125,13 +125,13 @@ impl ScoreTree {
     }
 
     /// Iterates over the entries of a range of ranks, from either end. Ranks past the end are ignored.
-    pub fn iter(&self, ranks: Range<usize>) -> Iter<'_> {
+    pub(crate) fn iter(&self, ranks: Range<usize>) -> Iter<'_> {
         let end = ranks.end.min(self.len);
         Iter { tree: self, ranks: ranks.start.min(end)..end, front: &[], back: &[] }
     }
 
     /// Removes the entries of a range of ranks and passes each to `gone`, in order.
-    pub fn remove(&mut self, ranks: Range<usize>, gone: &mut dyn FnMut(Entry)) {
+    pub(crate) fn remove(&mut self, ranks: Range<usize>, gone: &mut dyn FnMut(Entry)) {
         let end = ranks.end.min(self.len);
         let ranks = ranks.start.min(end)..end;
         if ranks.is_empty() {
@@ -150,7 +150,7 @@ impl ScoreTree {
     }
 
     /// Bytes allocated for all nodes. Visits every node.
-    pub fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.root.allocated_bytes()
     }
 

@@ -1,6 +1,6 @@
 //! A transaction that publishes runs once and is heard once when the node of its keys dies. Its client only waits.
 
-use shoal::state::keyspace::partition::slot;
+use shoal::internals::state::keyspace::partition::slot;
 use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
 

@@ -1,7 +1,7 @@
 //! Reads `examples.txt`, whose head explains the notation, and makes requests of its lines.
 
-use shoal::engine::table;
-use shoal::engine::table::command::Command;
+use shoal::internals::engine::table;
+use shoal::internals::engine::table::command::Command;
 use shoal_testkit::Value;
 use shoal_testkit::notation::{fits, words};
 

@@ -1,6 +1,6 @@
 //! What a client sends around a request.
 
-use shoal::engine::table::command::flag;
+use shoal::internals::engine::table::command::flag;
 
 use super::example::{Example, Protocol, Words};
 use super::values::split;

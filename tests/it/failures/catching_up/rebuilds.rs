@@ -4,7 +4,7 @@ use super::{Away, KEYS, Site, numbered};
 use crate::harness::asking::ask_node;
 use crate::harness::disk::LOGGED;
 use crate::harness::text;
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 
 #[test]
 fn copies_are_rebuilt_after_the_delay_and_their_node_still_gets_them_back() {

@@ -108,7 +108,7 @@ fn a_session_counts_each_request_of_all_nodes_once() {
     assert_eq!([by_net[&a], by_net[&d]], [&a, &d].map(|key| BTreeMap::from_iter(expected.clone())[key]));
     assert_eq!(ranking(&found, "by-cpu-time-us").len(), 5, "{found}");
 
-    let slot = shoal::state::keyspace::partition::slot(c.as_bytes());
+    let slot = shoal::internals::state::keyspace::partition::slot(c.as_bytes());
     assert_eq!(node_text(&nodes[0], &format!("HOTKEYS START METRICS 1 NET SLOTS 1 {slot}")), "OK");
     node_text(&nodes[1], &format!("MGET {a} {c}"));
     let dead = cluster.nodes.pop().expect("three").resp_addr().to_string();

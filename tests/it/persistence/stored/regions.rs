@@ -4,7 +4,7 @@ use crate::harness::asking::says;
 use crate::harness::cluster::{SETTLES, serves, slots};
 use crate::harness::disk::{Host, LOGGED, await_rewrite};
 use crate::scripting::scripts::pipeline;
-use shoal::state::keyspace::partition::partition_of;
+use shoal::internals::state::keyspace::partition::partition_of;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

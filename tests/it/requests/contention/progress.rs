@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread::{self, JoinHandle};
 
-use shoal::state::keyspace::partition::slot;
+use shoal::internals::state::keyspace::partition::slot;
 use shoal_testkit::Server;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal::config::table::{GROUPS, Kind, Mutability, Row, TABLE};
-use shoal::engine::table::{self, command::Command};
+use shoal::internals::engine::table::{self, command::Command};
 
 /// The commands and subcommands that can be called, in the order of their names.
 pub fn all_commands() -> Vec<&'static Command> {

@@ -72,59 +72,59 @@ impl Budget {
         }
     }
 
-    pub fn of_read() -> Budget {
+    pub(crate) fn of_read() -> Budget {
         Budget::new(1_000_000)
     }
 
     /// Allows fewer repeated matches, as each may rewrite a block.
-    pub fn of_write() -> Budget {
+    pub(crate) fn of_write() -> Budget {
         Budget::new(10_000)
     }
 
     /// For a write or a definition that has succeeded before, perhaps under other limits.
-    pub fn unlimited() -> Budget {
+    pub(crate) fn unlimited() -> Budget {
         Budget { is_limited: false, ..Budget::new(usize::MAX / 2) }
     }
 
     /// The same budget, which ends after `max_visits` at the latest.
-    pub fn up_to(self, max_visits: usize) -> Budget {
+    pub(crate) fn up_to(self, max_visits: usize) -> Budget {
         Budget { max_visits, allowed: self.allowed.min(max_visits), ..self }
     }
 
     /// For a read of one `document`.
-    pub fn of(document: &Json) -> Budget {
+    pub(crate) fn of(document: &Json) -> Budget {
         let mut budget = Budget::of_read();
         budget.add(document);
         budget
     }
 
     /// Allows for a `document` that the request has not met before.
-    pub fn add(&mut self, document: &Json) {
+    pub(crate) fn add(&mut self, document: &Json) {
         self.add_value(document);
         self.passes = 0;
     }
 
     /// Allows for a `value` that has become a part of a document.
-    pub fn add_value(&mut self, value: &Json) {
+    pub(crate) fn add_value(&mut self, value: &Json) {
         self.bytes += value.text_len();
     }
 
-    pub fn spent(&self) -> usize {
+    pub(crate) fn spent(&self) -> usize {
         self.spent
     }
 
-    pub fn parsed_bytes(&self) -> usize {
+    pub(crate) fn parsed_bytes(&self) -> usize {
         self.parsed_bytes
     }
 
     /// Whether the paths go over a document many times.
-    pub fn is_repetitive(&self) -> bool {
+    pub(crate) fn is_repetitive(&self) -> bool {
         self.is_limited && self.passes > FEW_PASSES
     }
 
     /// Counts work.
     #[inline]
-    pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+    pub(crate) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
         self.spent = self.spent.saturating_add(visits);
         self.require(self.spent <= self.allowed)
     }
@@ -198,7 +198,7 @@ impl Forecast {
 
     /// Must be called before each item, with the number of those `left` after it.
     #[inline]
-    pub fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
+    pub(crate) fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
         const MAX_COSTLY_ITEMS: u8 = 4;
         let cost = budget.spent.saturating_sub(std::mem::replace(&mut self.spent, budget.spent));
         let rest = cost.saturating_mul(left);

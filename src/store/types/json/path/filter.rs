@@ -57,7 +57,7 @@ fn any<T>(items: &[T], mut holds: impl FnMut(&T) -> Result<bool, PathError>) -> 
 
 impl Filter {
     /// The [`passes`] over the items that it is applied to.
-    pub fn passes(&self) -> usize {
+    pub(crate) fn passes(&self) -> usize {
         match self {
             Filter::AnyOfAll(groups) => {
                 groups.iter().flatten().map(Filter::passes).fold(0, usize::saturating_add)
@@ -75,7 +75,11 @@ impl Filter {
         }
     }
 
-    pub fn holds<'a>(&self, current: Node<'a>, search: &mut Search<'a, '_>) -> Result<bool, PathError> {
+    pub(crate) fn holds<'a>(
+        &self,
+        current: Node<'a>,
+        search: &mut Search<'a, '_>,
+    ) -> Result<bool, PathError> {
         search.budget.spend(1)?;
         // Operands count as matches for as long as they take memory.
         let matches = search.budget.matches;
@@ -170,11 +174,11 @@ fn order(a: Node, b: Node) -> Option<Ordering> {
 pub(super) struct Pattern {
     regex: Option<Regex>,
     /// An upper bound of its size, and so of the work for each byte that is searched.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Pattern {
-    pub fn compile(text: Node) -> Result<Pattern, PathError> {
+    pub(crate) fn compile(text: Node) -> Result<Pattern, PathError> {
         let Some(text) = text.as_str() else { return Ok(Pattern::default()) };
         // The library does not tell the size, except by refusing it.
         for bytes in PATTERN_SIZES.into_iter().filter(|_| text.len() <= MAX_PATTERN_LEN) {

@@ -8,10 +8,10 @@ use smallvec::SmallVec;
 use std::ops::Range;
 
 pub(super) struct Search<'a, 'b> {
-    pub root: Node<'a>,
-    pub budget: &'b mut Budget,
+    pub(crate) root: Node<'a>,
+    pub(crate) budget: &'b mut Budget,
     /// The last regular expression that was taken from the document, which usually serves many values.
-    pub pattern: Option<(Json, Pattern)>,
+    pub(crate) pattern: Option<(Json, Pattern)>,
 }
 
 /// A step that is being applied to a value.
@@ -54,12 +54,12 @@ impl<'a, 'p> Frame<'a, 'p> {
 }
 
 impl<'a, 'b> Search<'a, 'b> {
-    pub fn new(root: Node<'a>, budget: &'b mut Budget) -> Search<'a, 'b> {
+    pub(crate) fn new(root: Node<'a>, budget: &'b mut Budget) -> Search<'a, 'b> {
         Search { root, budget, pattern: None }
     }
 
     /// What `steps` lead to from `value`.
-    pub fn collect<'t>(
+    pub(crate) fn collect<'t>(
         &mut self,
         steps: &[Segment],
         value: Node<'a>,
@@ -78,7 +78,7 @@ impl<'a, 'b> Search<'a, 'b> {
     }
 
     /// Visits what `steps` lead to from `value`, while `visit` returns true.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         mut steps: &[Segment],
         mut value: Node<'a>,

@@ -5,7 +5,7 @@ use crate::store::defrag::Mover;
 
 impl ScoreTree {
     /// Replaces the entry that equals `entry`, and its copies in inner nodes.
-    pub fn repoint(&mut self, entry: Entry) {
+    pub(crate) fn repoint(&mut self, entry: Entry) {
         let (score, member) = (entry.score, entry.member.bytes());
         let mut node = &mut self.root;
         loop {
@@ -29,7 +29,7 @@ impl ScoreTree {
     }
 
     /// Offers the nodes from the rank `cursor` on; returns whether it is done.
-    pub fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
+    pub(crate) fn defragment(&mut self, cursor: &mut u128, mover: &mut Mover) -> bool {
         while *cursor < self.len as u128 {
             if mover.is_spent() {
                 return false;
