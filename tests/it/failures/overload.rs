@@ -128,16 +128,20 @@ mod long {
     }
 
     /// Sends pipelines until it `is_over`, and connects anew whenever one is late. Returns how many were answered, or an error reply.
+    ///
+    /// Its writes run in any case, so it waits ever longer. Otherwise its connections would soon fill `maxclients`.
     fn keep_retrying(node: &Server, is_over: &AtomicBool) -> Result<usize, String> {
         const DEPTH: usize = 1000;
         let requests = String::from_iter((0..DEPTH).map(|n| format!("HSET user:{n} seen 1\r\n")));
         let mut answered = 0;
+        let mut patience = Duration::ZERO;
         'connecting: while !is_over.load(Relaxed) {
             let mut client = node.connect();
+            patience += Duration::from_secs(1);
             while !is_over.load(Relaxed) {
                 client.send_raw(requests.as_bytes()).map_err(|error| error.to_string())?;
                 for _ in 0..DEPTH {
-                    match client.recv_within(Duration::from_secs(1)).map_err(|error| error.to_string())? {
+                    match client.recv_within(patience).map_err(|error| error.to_string())? {
                         Some(reply) if reply.is_error() => return Err(reply.to_string()),
                         Some(_) => {}
                         None => continue 'connecting,
