@@ -42,7 +42,7 @@ pub(crate) use doubling::{list_growth, table_growth};
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
-pub(crate) use line::{Line, Precedence, Verdict};
+pub(crate) use line::{Line, Precedence, Verdict, wake_first};
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };

@@ -1,4 +1,4 @@
-//! Hash commands. The expiry of fields is in [`hash_expire`](super::hash::expire).
+//! Hash commands. The expiry of fields is in [`expire`].
 
 pub(crate) mod expire;
 pub(crate) mod import;

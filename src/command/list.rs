@@ -1,4 +1,4 @@
-//! List commands. The blocking ones are in [`list_blocking`](super::list::blocking).
+//! List commands. The blocking ones are in [`blocking`].
 
 pub(crate) mod blocking;
 pub(crate) mod moving;

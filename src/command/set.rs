@@ -1,4 +1,4 @@
-//! Set commands. Operations on several sets are in [`set_algebra`](super::set::algebra).
+//! Set commands. Operations on several sets are in [`algebra`].
 
 pub(crate) mod algebra;
 

@@ -1,5 +1,5 @@
-//! Stream commands: add, delete, trim. XREAD is in [`stream_read`](super::stream::read), consumer groups are
-//! in [`stream_group`](super::stream::group).
+//! Stream commands: add, delete, trim. XREAD is in [`read`], consumer groups are
+//! in [`group`].
 
 mod budget;
 pub(crate) mod claim;

@@ -10,7 +10,7 @@ use crate::config::id;
 use crate::engine::settle::unconfirmed::Answered;
 use crate::memory::ALWAYS_ALLOWED;
 use crate::routing::{MIN_SHARED_BYTES, Outlet};
-use crate::state::clients::{ClientShared, limits};
+use crate::state::clients::{ClientShared, client_flag, limits};
 use crate::state::unix_ms;
 use crate::worker::Worker;
 use bytes::Bytes;
@@ -144,7 +144,8 @@ impl Outlet for Socket<'_, '_> {
         self.entry.return_ticket();
         let may_wait = self.read(task) && !limits::overflows(state, self.shared, unsent, unix_ms());
         limits::account(state, self.worker.stats(), self.shared, unsent + self.input.capacity());
-        if may_wait && !self.shared.is_closed() { Poll::Pending } else { Poll::Ready(false) }
+        let has_to_end = self.shared.is_closed() || self.shared.has_flag(client_flag::FINISHES);
+        if may_wait && !has_to_end { Poll::Pending } else { Poll::Ready(false) }
     }
 }
 

@@ -343,14 +343,14 @@ impl Connection {
                 // It lines up below. Tasks that give way would come back in another order.
                 Turn::Again if self.must_line_up() => {}
                 Turn::Again => self.worker.give_way().await,
-                Turn::Reserved if self.awaits_users() => Box::pin(self.await_users()).await,
-                Turn::Reserved if self.client.request.fetches.are_awaited() => {
-                    Box::pin(self.await_fetches()).await
-                }
                 Turn::Reserved if let Some(line) = self.client.request.line.take() => {
                     turn = Box::pin(self.await_memory(line)).await;
                     self.note_progress(turn);
                     continue;
+                }
+                Turn::Reserved if self.awaits_users() => Box::pin(self.await_users()).await,
+                Turn::Reserved if self.client.request.fetches.are_awaited() => {
+                    Box::pin(self.await_fetches()).await
                 }
                 Turn::Reserved => {
                     self.client.request.horizon.get_or_insert_with(|| self.worker.state.cluster.horizon());

@@ -31,7 +31,7 @@ use crate::state::cluster::unknown::Cause;
 use crate::transaction::Task;
 use crate::transaction::coordinator::Outcome;
 use crate::worker::tasks::erased;
-use crate::worker::{Worker, patience};
+use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
 use shoal_protocol::resp::{Mark, OwnedArgs};
 use smallvec::SmallVec;
@@ -256,10 +256,11 @@ impl<'a> Batch<'a> {
         *self.until += began.elapsed();
     }
 
-    /// Waits until the client has got the leading answers, so that the next ones have room. The `later` requests have been sent.
-    async fn drain(&mut self, later: &[Forwarded]) {
+    /// Waits until the client has got the leading answers, so that the next ones have room. The `later` requests have been
+    /// `asked`.
+    async fn drain(&mut self, later: &[Forwarded], asked: &[Option<Asked>]) {
         // Their messages would wait for this client, and so would those of others for the same keys.
-        if later.iter().any(|request| request.caller.holds) {
+        if later.iter().any(|request| request.caller.holds) || self.client.has_steps_after(self.leading - 1) {
             return;
         }
         self.reply_early().await;
@@ -267,13 +268,19 @@ impl<'a> Batch<'a> {
         let (request, shared, began) = (&mut self.client.request, &self.client.shared, Instant::now());
         request.account.hold(if limits::may_be_awaited(shared) { self.bytes } else { 0 });
         shared.figures.held.store(request.account.held(), Relaxed);
-        let is_sent = poll_fn(|task| outlet.poll_sent(task)).await;
+        // Dropped answers have to be recalled while their records are certain to be kept.
+        let kept_until_ns =
+            asked.iter().flatten().map(|asked| asked.run.kept_until_ns).min().unwrap_or(u64::MAX);
+        let kept = Duration::from_nanos(kept_until_ns.saturating_sub(self.worker.state.cluster.now_ns()));
+        let limit = kept.saturating_sub(REQUEST_TIMEOUT);
+        let is_sent = tokio::time::timeout(limit, poll_fn(|task| outlet.poll_sent(task))).await == Ok(true);
         shared.figures.held.store(0, Relaxed);
         *self.until += began.elapsed();
         if is_sent {
             request.account.hold(0);
             request.relayed_bytes = 0;
-            self.drained_bytes += std::mem::take(&mut self.bytes);
+            let left: usize = self.answered.answers.iter().map(|(_, answer)| answer.len()).sum();
+            self.drained_bytes += std::mem::replace(&mut self.bytes, left).saturating_sub(left);
         } else {
             self.outlet = None;
         }
@@ -406,7 +413,7 @@ impl<'a> Batch<'a> {
                 }
                 let is_in_order = self.leading == place + 1 && self.leading < self.answered.answers.len();
                 if self.outlet.is_some() && is_in_order && memory::fills_window(self.bytes) {
-                    Box::pin(self.drain(sent)).await;
+                    Box::pin(self.drain(sent, &asked[done..])).await;
                 }
                 if was_sent_alone && !sent.is_empty() {
                     let began = Instant::now();

@@ -26,7 +26,7 @@ impl Worker {
         mut is_over: impl FnMut(Precedence, &mut Context<'_>) -> bool,
     ) {
         self.state.clients.memory_waits.count.fetch_add(1, Relaxed);
-        let ticket = line.join();
+        let ticket = line.join(self.index);
         poll_fn(|task| {
             if is_over(ticket.precedence(task), task) {
                 return Poll::Ready(());

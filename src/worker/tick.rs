@@ -48,6 +48,8 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         let resting = state.housekeeping_paused_by.load(Ordering::Relaxed) != 0;
         memcache::flush_due(state, worker.stats());
         free_spare_undo_logs();
+        // Each worker does this, as any other may be held up.
+        crate::memory::wake_first();
 
         if worker.index == 0 {
             state.size_slack();

@@ -78,7 +78,7 @@ impl Definitions {
         for (db, record) in self.undo.iter().filter(|(_, record)| record.owner == owner) {
             changes.push(Key::SearchUndo(*db).entry(None));
             for (setting, changed) in &record.changed {
-                // A node of an earlier version does not wait for the record. What it has changed since stays.
+                // What has been changed since stays.
                 if !is_committed && self.value(setting).as_deref().map(xxh3_64) == changed.after {
                     changes.push((setting.clone(), changed.before.clone()));
                 }
