@@ -78,7 +78,8 @@ pub(crate) fn account(state: &State, stats: &WorkerStats, client: &ClientShared,
     if bytes > before.max(FREE_BYTES) {
         if crate::memory::is_critical() {
             close_largest(state, stats, |figures| &figures.memory);
-        } else if crate::memory::is_crowded() {
+        } else if crate::memory::is_crowded() && total_memory(state) > crate::memory::bytes_aside() / 2 {
+            // Otherwise the traffic of other nodes takes the memory. Closing a client would free little, and lose what it has popped.
             close_largest(state, stats, |figures| &figures.output);
         }
     }

@@ -103,9 +103,21 @@ fn clients_that_never_read_do_not_keep_the_budget() {
 /// The answers add up at the client's node. It must not replace them by errors, as their elements are already popped.
 #[test]
 fn a_pipeline_of_pops_through_a_small_node_loses_nothing() {
+    pop_through_a_small_node(&[]);
+}
+
+/// With logs, the small node also gets the records of the answers.
+#[test]
+fn nor_does_it_with_logs() {
+    pop_through_a_small_node(&["--appendonly", "yes"]);
+}
+
+fn pop_through_a_small_node(directives: &[&str]) {
     const JOBS: usize = 200;
-    let cluster =
-        capped_cluster(&[300, 2000], &[&CALM[..], &["--cache", "jobs db=0 replicated=no"]].concat());
+    let cluster = capped_cluster(
+        &[300, 2000],
+        &[&CALM[..], &["--cache", "jobs db=0 replicated=no"], directives].concat(),
+    );
     let (key, job) = (key_at(&cluster.nodes[1], "jobs"), "x".repeat(900_000));
     let [mut consumer, mut producer] = [0, 1].map(|at| cluster.nodes[at].connect());
     (0..JOBS).for_each(|_| assert!(!producer.call(&["RPUSH", &key, &job]).unwrap().is_error()));
