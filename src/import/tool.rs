@@ -36,13 +36,14 @@ pub(crate) fn parse_with_matches<T: Parser>(
     }
 }
 
-/// The cause of an `error` in one line. Of the user's words it shows only the names of long options, as any other may be a
+/// The cause of an `error` in one line. Of the user's words it shows only the names of options, as any other may be a
 /// password.
 fn complaint(command: &Command, mut error: clap::Error) -> String {
     let is_unknown = error.kind() == ErrorKind::UnknownArgument;
     let quoted = if is_unknown { ContextKind::InvalidArg } else { ContextKind::InvalidValue };
     if let Some(ContextValue::String(word)) = error.get(quoted)
-        && !(word.is_empty() || is_unknown && word.starts_with("--"))
+        && !(word.is_empty()
+            || is_unknown && (word.starts_with("--") || word.starts_with('-') && word.len() == 2))
     {
         error.insert(quoted, ContextValue::String("<hidden>".into()));
     }
@@ -67,9 +68,15 @@ pub(crate) fn run<O>(
     });
     ExitCode::from(outcome.unwrap_or_else(|why| {
         // There is no other place to say it.
-        let _ = writeln!(std::io::stderr(), "shoal {name}: {why}");
+        let _ = writeln!(std::io::stderr(), "shoal {name}: {}", without_logins(&why));
         failed
     }))
+}
+
+/// Hides the logins of URLs in a `message`. One that was given in place of a file or a host is quoted like any other word.
+pub(crate) fn without_logins(message: &str) -> String {
+    let login = regex_lite::Regex::new(r"://\S*@").expect("a valid pattern");
+    login.replace_all(message, "://<hidden>@").into()
 }
 
 /// A bar for `total` steps, with a message before it. It draws nothing unless the standard error is a terminal.
@@ -141,7 +148,7 @@ mod tests {
     fn errors_name_their_cause_and_no_value() {
         for (line, cause) in [
             ("a redis://:hush@b", "unexpected argument"),
-            ("a -ahush", "unexpected argument"),
+            ("a -ahush", "unexpected argument '-a'"),
             ("a --password=hush", "'--password'"),
             ("a --quiet=hush", "'--quiet'"),
             ("--timeout redis://:hush@b", "'--timeout <SECONDS>': invalid digit"),
@@ -151,5 +158,11 @@ mod tests {
             let why = parse::<Options>(line.split(' ').map(OsString::from)).err().unwrap_or_default();
             assert!(why.contains(cause) && !why.contains("hush") && !why.contains('\n'), "{line}: {why}");
         }
+    }
+
+    #[test]
+    fn a_misplaced_url_shows_no_password() {
+        let message = without_logins("cannot read redis://me:h@sh@db:1: no such file");
+        assert_eq!(message, "cannot read redis://<hidden>@db:1: no such file");
     }
 }

@@ -35,7 +35,7 @@ pub fn check(args: impl Iterator<Item = OsString>) -> ExitCode {
         Ok(Some(question)) => question.verdict(),
         Err(why) => (why, false),
     };
-    let _ = writeln!(io::stdout(), "{text}");
+    let _ = writeln!(io::stdout(), "{}", tool::without_logins(&text));
     // Docker reserves the other codes.
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -18,13 +18,13 @@ const NOT_HEALTHY: u8 = 1;
 struct Options {
     #[arg(help = "host[:port], redis://[[user]:password@]host[:port], rediss:// for TLS, or the path of\n\
                   a Unix socket [default: 127.0.0.1:6379]")]
-    address: Option<String>,
+    address: Vec<String>,
     /// The address, as for redis-cli. -s SOCKET and -u URL work too
     #[arg(short = 'h', short_aliases = ['s', 'u'], value_name = "HOST")]
     hosts: Vec<String>,
     /// The port, in place of that of the address
     // clap's own parser quotes a number that is too large, and other programs take a password with -p.
-    #[arg(short, value_parser = str::parse::<u16>)]
+    #[arg(short, value_parser = |word: &str| word.parse::<u16>().or(Err("it takes a port")))]
     port: Option<u16>,
     /// Log in with this password. REDISCLI_AUTH keeps it out of the command line
     #[arg(short = 'a', long = "pass", allow_hyphen_values = true)]
@@ -184,7 +184,7 @@ mod tests {
             ("-h", "help"),
             ("-a", "value is required"),
             ("a -h b", "one address"),
-            ("a secret", "unexpected"),
+            ("a secret", "one address"),
             ("-p secret", "invalid value"),
         ] {
             assert!(parsed(line).is_err_and(|why| why.contains(error) && !why.contains("secret")), "{line}");
