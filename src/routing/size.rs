@@ -110,6 +110,10 @@ pub(super) fn veto(part: &Part, sent: Sent) -> Option<Veto> {
             let lacks_room = bytes > MAX_SHORT_BYTES && memory::is_crowded() || refuse_read(bytes).is_some();
             lacks_room.then(|| dropped(bytes))
         },
+        // Its pipeline has had its turn, and sends its replies before they pile up. So the reserve has room for a small one.
+        (Remedy::Repeat, Sent::Retried) => {
+            |bytes| refuse_read(bytes).filter(|_| bytes > memory::SMALL_REPLY_BYTES)
+        }
         (Remedy::Repeat | Remedy::Refuse, _) => refuse_read,
         // The answer takes as much memory in its record as here, so it is dropped only as a last resort.
         (Remedy::Recall, Sent::Alone) => |bytes| drop_large_if(bytes, memory::is_overdrawn),

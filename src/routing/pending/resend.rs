@@ -37,8 +37,16 @@ pub(in crate::routing) struct Resender {
     numbers: Vec<Numbers>,
     /// How many requests or parts were unanswered when the last wave was sent.
     left: Option<usize>,
-    /// How many have room for their answers, if that is limited.
-    fitting: Option<usize>,
+    /// Set once an answer has been dropped.
+    room: Option<Room>,
+}
+
+/// How many requests a wave may have for the memory of their answers.
+#[derive(Clone, Copy)]
+struct Room {
+    /// Shrinks while answers are dropped, as sending them is wasted then, and grows otherwise.
+    now: usize,
+    most: usize,
 }
 
 /// A part with its request.
@@ -103,12 +111,16 @@ impl Resender {
 
     /// Limits further waves, as an answer of so many `bytes` had to wait for memory.
     pub(in crate::routing) fn expect_answers_of(&mut self, bytes: usize) {
-        self.fitting = Some(crate::memory::window() / bytes.max(1));
+        let most = crate::memory::window() / bytes.max(1);
+        self.room = Some(Room { now: self.room.map_or(most, |room| most.min(room.now / 8)), most });
     }
 
     /// How many of those that are `left` the next wave may have.
     fn span(&mut self, left: usize) -> usize {
-        let most = self.fitting.map_or(left, |fitting| fitting.min(left));
+        let most = self.room.map_or(left, |room| room.now.min(left));
+        if let Some(room) = &mut self.room {
+            room.now = room.most.min(2 * room.now + 1);
+        }
         self.left.replace(left).map_or(most, |before| most.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)))
     }
 
