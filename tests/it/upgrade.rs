@@ -154,7 +154,7 @@ fn searches_are_complete_and_ranked_during_an_upgrade() {
 
 /// A node of each release returns with an outdated log. All nodes have all partitions, so each can serve what it was sent.
 #[test]
-fn both_releases_send_each_other_full_syncs() {
+fn both_releases_catch_each_other_up() {
     const KEYS: usize = 1000;
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
@@ -189,7 +189,26 @@ fn both_releases_send_each_other_full_syncs() {
         assert_eq!(pipeline(&mut returned, for_all("MGET {#}changed {#}deleted")), [r#"["new" nil]"#; KEYS]);
     }
     // The newer node was the primary of all partitions when the older one returned.
-    assert!(info(&mut cluster.nodes[1].connect(), "shoal_full_syncs") >= 256, "{}", cluster.logs());
+    assert!(info(&mut cluster.nodes[1].connect(), "shoal_catch_ups") >= 256, "{}", cluster.logs());
+}
+
+#[test]
+fn a_gateway_of_the_previous_release_serves_through_an_upgrade() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 4].map(|()| Seat::new());
+    let mut cluster =
+        Cluster { nodes: seats[..3].iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
+    cluster.settle(3);
+    let gateway = seats[3].start_with(&previous, &seats[0], &["--gateway", "yes"]);
+    let mut client = gateway.connect();
+    for (at, seat) in seats[..3].iter().enumerate() {
+        signal(&cluster.nodes[at], "TERM");
+        assert!(cluster.nodes[at].wait(SETTLES).expect("the node stops").success());
+        cluster.nodes[at] = seat.start(Path::new(BINARY), &seats[0]);
+        cluster.settle(3);
+        let counts = pipeline(&mut client, (0..100).map(|n| format!("INCR key{n}")));
+        assert_eq!(counts, vec![format!(":{}", at + 1); 100], "{}", cluster.logs());
+    }
 }
 
 #[test]
