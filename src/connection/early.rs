@@ -9,7 +9,7 @@ use super::socket::Stream;
 use crate::config::id;
 use crate::engine::settle::unconfirmed::Answered;
 use crate::memory::ALWAYS_ALLOWED;
-use crate::routing::{MIN_SHARED_BYTES, Outlet};
+use crate::routing::Outlet;
 use crate::state::clients::{ClientShared, client_flag, limits};
 use crate::state::unix_ms;
 use crate::worker::Worker;
@@ -43,7 +43,8 @@ impl EarlyReplies {
         for (mark, answer) in answers.iter_mut().skip(self.answers) {
             self.unsent.copy_from(output, self.end..*mark);
             match std::mem::take(answer) {
-                long if long.len() >= MIN_SHARED_BYTES => self.unsent.raw_shared(&Arc::new(long)),
+                // A copy of them all would double the memory that sending them is to free.
+                long if long.len() >= Output::SHARE_MIN => self.unsent.raw_shared(&Arc::new(long)),
                 short => self.unsent.raw(&short),
             }
             self.end = *mark;
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_byte_is_sent_once_and_in_order_however_little_the_socket_takes() {
-        for len in [1, MIN_SHARED_BYTES] {
+        for len in [1, Output::SHARE_MIN] {
             for mut room in (0..20).chain([len + 7, 2 * len + 9, 3 * len + 20]) {
                 let [earlier, second, third] = ["e", "B", "c"].map(|letter| letter.repeat(len + 1));
                 let shared = |text: &str| Arc::new(text.as_bytes().to_vec());

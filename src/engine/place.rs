@@ -265,9 +265,10 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
     context.client.pipeline.ends_batch |= parts.iter().any(|part| part.form.token().is_some());
-    // End the batch before its answers take too much memory.
+    // End the batch before its answers take too much memory, or this node's replies, which stay until its end.
     context.client.pipeline.ends_batch |=
-        context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len());
+        context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len())
+            || crate::memory::fills_window(context.out.len());
     if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
         context.client.pipeline.forwarded.reserve_exact(USUAL_PIPELINE / 4 * 3);
     }

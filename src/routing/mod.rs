@@ -65,7 +65,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_KEPT_REQUESTS: usize = 4;
 /// An answer of at least this size is sent from the buffer in which it arrived. A shorter one is copied, or a slow
 /// reader would pin a link's buffer of many times its size.
-pub(crate) const MIN_SHARED_BYTES: usize = 256 << 10;
+const MIN_SHARED_BYTES: usize = 256 << 10;
 
 /// The client's reply when a request was sent and no answer came.
 pub(crate) const UNKNOWN: &[u8] =
