@@ -18,13 +18,13 @@
 //! | messages that are yet to be encoded for other nodes | `engine/settle/messages.rs`, `state/pubsub/outbox.rs` |
 //! | what a primary sends | `replication/follower.rs` |
 
-mod account;
 mod aside;
 mod doubling;
 mod limit;
 mod line;
 #[cfg_attr(not(feature = "mimalloc"), path = "memory/absent.rs")]
 mod mimalloc;
+mod permit;
 mod reserve;
 mod room;
 mod unallocated;
@@ -33,22 +33,21 @@ mod upload;
 pub(crate) use self::mimalloc::Heap;
 #[cfg(feature = "mimalloc")]
 pub use self::mimalloc::Mimalloc;
-pub(crate) use account::{
-    Account, SMALL_REPLY_BYTES, bytes_in_accounts, fills_window, guess_replies, is_backed_up,
-    is_beyond_budget, is_overdrawn, is_taken_by_others, was_taken_by_others, window,
-};
 pub(crate) use aside::{Aside, aside, bytes_aside, set_aside};
 pub(crate) use doubling::{list_growth, table_growth};
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
 pub(crate) use line::{Line, Precedence, Verdict, wake_first};
+pub(crate) use permit::{
+    MESSAGES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_budget, fills_window, guess_replies, is_backed_up,
+    is_beyond_budget, is_overdrawn, is_taken_by_others, was_taken_by_others, window,
+};
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,
 };
-pub(crate) use room::has_room;
-pub(crate) use room::{Copies, For, fits, may_copy, room};
-pub(crate) use unallocated::{Earmark, Unallocated};
+pub(crate) use room::{Copies, For, fits, has_room, may_copy, room};
+pub(crate) use unallocated::Unallocated;
 pub(crate) use upload::Upload;
 
 use crossbeam::utils::CachePadded;

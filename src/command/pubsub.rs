@@ -12,7 +12,7 @@ use crate::engine::table::command::{
 };
 use crate::engine::table::facts::{Fact, InProxy};
 use crate::engine::table::spec::{self, KeySpec};
-use crate::memory::{Account, For};
+use crate::memory::{For, Permit};
 use crate::state::State;
 use crate::state::pubsub::Kind;
 use crate::state::pubsub::census::{Census, Query};
@@ -266,8 +266,8 @@ fn enter(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
 }
 
 /// Memory for the node's table of subscriptions to take these `names`.
-pub(crate) fn grant_for_subscribing(state: &State, kind: Kind, names: Args) -> Result<Account, CmdError> {
-    Account::of(state.pubsub.growth(kind, names.len())).ok_or(error::PROCESS_IS_FULL)
+pub(crate) fn grant_for_subscribing(state: &State, kind: Kind, names: Args) -> Result<Permit, CmdError> {
+    Permit::of(state.pubsub.growth(kind, names.len())).ok_or(error::PROCESS_IS_FULL)
 }
 
 /// Subscribes a connection at this node, and confirms that.

@@ -616,7 +616,7 @@ fn getrange(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 /// Rejects a string that would exceed the maximum length or the memory.
-fn make_room(cx: &Cx, key: &[u8], len: usize, more: usize) -> Result<memory::Account, CmdError> {
+fn make_room(cx: &Cx, key: &[u8], len: usize, more: usize) -> Result<memory::Permit, CmdError> {
     let max = cx.state.config.size(id::PROTO_MAX_BULK_LEN);
     match len.checked_add(more) {
         Some(len) if len <= max => cx.keys.grant_for_editing(key, len),

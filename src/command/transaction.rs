@@ -11,7 +11,7 @@ use crate::engine::run::multi;
 use crate::engine::table::command::{Command, Cx, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
-use crate::memory::{self, Account};
+use crate::memory::{self, Permit};
 use crate::state::State;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use shoal_protocol::resp::Args;
@@ -127,7 +127,7 @@ fn with_watched<R>(
 }
 
 /// Memory for the tables of the connection and of the partitions to take these `keys`.
-fn grant_for_watching(cx: &mut Cx, keys: Args) -> Result<Account, CmdError> {
+fn grant_for_watching(cx: &mut Cx, keys: Args) -> Result<Permit, CmdError> {
     let own = &cx.client.watching.keys;
     let mut bytes = memory::table_growth::<DbKey>(own.len(), own.capacity(), keys.len());
     let mut numbers: SmallVec<[u8; 16]> = keys.iter().map(|key| cx.keys.partition_of(key)).collect();
@@ -135,7 +135,7 @@ fn grant_for_watching(cx: &mut Cx, keys: Args) -> Result<Account, CmdError> {
     for same in numbers.chunk_by(|one, other| one == other) {
         cx.keys.with_partition(same[0], |partition| bytes += partition.watched_growth(same.len()));
     }
-    Account::of(bytes).ok_or(error::PROCESS_IS_FULL)
+    Permit::of(bytes).ok_or(error::PROCESS_IS_FULL)
 }
 
 /// UNWATCH

@@ -56,7 +56,7 @@ impl Connection {
         let blocks = self.client.pipeline.longest_wait().map(|timeout| (uptime_ns(), timeout));
         // Other clients must not wait for memory or admission as long as this one waits for a key.
         if blocks.is_some() {
-            self.client.request.account.settle(0);
+            self.client.request.keep_memory_of(0);
             self.return_ticket();
         }
         // Nor for as long as it waits for an upstream server, or for a node that is down.

@@ -1,4 +1,4 @@
-//! A connection's part in the memory budget: its unsent replies (`memory/account.rs`) and its unfinished input (`memory/upload.rs`).
+//! A connection's part in the memory budget: its unsent replies (`memory/permit.rs`) and its unfinished input (`memory/upload.rs`).
 
 use super::Connection;
 use crate::memory::{Line, Precedence};
@@ -12,19 +12,19 @@ use std::task::Context;
 const MAX_ANNOUNCED_BYTES: usize = 1 << 20;
 
 impl Connection {
-    /// Leaves only the unsent replies in the account of its requests.
+    /// Leaves only the unsent replies in the permits of its requests.
     #[inline]
-    pub(super) fn settle_account(&mut self) {
+    pub(super) fn settle_permits(&mut self) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
         if self.output.is_empty() || !limits::may_be_awaited(shared) {
             request.relayed_bytes = 0;
-            request.account.settle(0);
+            request.keep_memory_of(0);
         } else {
             // Of what the output shares, only answers take memory: this node's values are stored anyway.
             request.relayed_bytes = request.relayed_bytes.min(self.output.len() + self.output.shared_sent());
-            request.account.settle(self.output.memory().max(request.relayed_bytes));
+            request.keep_memory_of(self.output.memory().max(request.relayed_bytes));
         }
-        shared.figures.held.store(request.account.held(), Ordering::Relaxed);
+        shared.figures.held.store(request.reply_permit.bytes(), Ordering::Relaxed);
     }
 
     /// Counts the request that is arriving.

@@ -608,7 +608,7 @@ impl Connection {
     /// Publishes the connection's figures and accounts for its memory.
     fn account(&mut self) {
         // Its requests have been answered, or wait for something that takes no further memory.
-        self.settle_account();
+        self.settle_permits();
         self.count_upload();
         let figures = &self.client.shared.figures;
         figures.input.store(self.input.len().saturating_sub(self.codec.parsed()), Ordering::Relaxed);
@@ -633,7 +633,7 @@ impl Connection {
             if self.output.free_above(MAX_IDLE_BUFFER_BYTES) {
                 self.account();
             } else {
-                self.settle_account();
+                self.settle_permits();
             }
         }
         if turn == Turn::Done && self.behind == Behind::Output && self.output.is_empty() {

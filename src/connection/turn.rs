@@ -273,7 +273,9 @@ impl Connection {
         if !self.is_settled() {
             if self.output.len() > memory::SMALL_REPLY_BYTES {
                 let request = &mut self.client.request;
-                request.account.hold(self.output.memory().min(self.output.len()).max(request.relayed_bytes));
+                request
+                    .reply_permit
+                    .set(self.output.memory().min(self.output.len()).max(request.relayed_bytes));
             }
             // Nothing is sent meanwhile, so the client must not be taken for one that does not read.
             self.client.shared.figures.held.store(0, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //! A local string above 4 KB that GET or MGET reads is sent from where it is stored, and does not count as part of the
 //! reply. Once the reserve is gone, a reply of many elements gets only 1 MB.
 
+use super::permit::{MESSAGES, sum};
 use super::{For, SMALL_BYTES, aside, bytes_aside, counted, is_short, room, used};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -54,7 +55,7 @@ pub(super) fn allowed() -> usize {
 
 /// What the system still allows the process, if the `held` bytes that it uses were free.
 pub(super) fn spare(held: usize) -> usize {
-    allowed().saturating_sub(used().saturating_sub(held))
+    allowed().saturating_sub(used().saturating_sub(held) + sum(MESSAGES))
 }
 
 /// What one request may take of so many `spare` bytes, beside so much `data`.

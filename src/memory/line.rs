@@ -1,6 +1,6 @@
 //! The lines in which requests wait for memory, first come first served.
 //!
-//! A waiter has a [`Ticket`], and leaves by dropping it. Only the first one asks for memory. It is woken when an account gives some
+//! A waiter has a [`Ticket`], and leaves by dropping it. Only the first one asks for memory. It is woken when a permit gives some
 //! back, and by each tick, as nobody tells when keys or buffers are freed. Those of a worker that is held up are passed over.
 
 use crate::process::uptime_ns;
@@ -22,7 +22,7 @@ static QUEUES: [Queue; 3] = [const { Queue::new() }; 3];
 /// What a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Line {
-    /// To book memory in its account.
+    /// To book memory for its work.
     Book,
     /// To hold replies.
     Hold,

@@ -9,13 +9,14 @@
 //! | less than half of it: it is *critical* | closes the connections that hold most, and books no memory |
 //! | less than a quarter | gives up the copies that other nodes write to |
 //!
-//! Work that knows its size ahead books it in an [`Account`](super::Account). Work that grows in steps, or runs under its request's account, asks
+//! Work that knows its size ahead takes a [`Permit`](super::Permit). Work that grows in steps, or runs under its request's permit, asks
 //! [`has_room`](super::has_room) before each step.
 //!
 //! Requests above 256 KB are counted before they run, with the copies for log, replicas and monitors. A union counts as if
 //! its sources were disjoint. The slow log, ACL LOG and `stats detail` stop growing at the reserve.
 
 use super::limit::allowed;
+use super::permit::{self, MESSAGES};
 use super::unallocated::unallocated;
 use super::{For, allocated, room, used};
 use crossbeam::utils::CachePadded;
@@ -56,7 +57,7 @@ const OUTDATED: u8 = 4;
 
 /// Sizes the reserve for the present limit of the process, and for this `maxmemory`. Call it several times a second.
 pub(crate) fn size_reserve(maxmemory: usize) {
-    super::account::review();
+    permit::review();
     // The memory of a program that embeds the node is not the node's to judge.
     if !super::is_dedicated() {
         return;
@@ -118,7 +119,12 @@ fn reserve_for(allowed: usize, maxmemory: usize) -> usize {
 /// Notes that the process now uses so many `bytes`.
 #[inline]
 pub(super) fn note_used(bytes: usize) {
-    note_pressure(SHORT, bytes > SHORT_ABOVE.load(Relaxed));
+    note_pressure(SHORT, bytes > short_above());
+}
+
+#[inline]
+fn short_above() -> usize {
+    SHORT_ABOVE.load(Relaxed).saturating_sub(permit::sum(MESSAGES))
 }
 
 /// Notes the new sum of [all allocations](allocated). The allocator calls this, so it cannot measure itself.
@@ -174,7 +180,7 @@ pub(crate) fn is_critical() -> bool {
 /// The used bytes at which so many `quarters` of the reserve are free.
 pub(crate) fn used_leaving(quarters: usize) -> usize {
     let reserve = RESERVE.load(Relaxed);
-    SHORT_ABOVE.load(Relaxed).saturating_add(reserve).saturating_sub(reserve / 4 * quarters)
+    short_above().saturating_add(reserve).saturating_sub(reserve / 4 * quarters)
 }
 
 /// The size of the reserve, in bytes.

@@ -1,6 +1,6 @@
 //! How much memory there is for what: the one table by which all code decides whether something fits.
 //!
-//! It says what could fit at all. Whether a request has to wait for others is a matter of its account (`account.rs`).
+//! It says what could fit at all. Whether a request has to wait for others is a matter of its permit (`permit.rs`).
 
 use super::limit::{ALWAYS_ALLOWED, limit, spare};
 use super::reserve::{MEASURED_BYTES, SMALL_BYTES, measure_waste, reserve, used_leaving, waste};

@@ -1,20 +1,17 @@
 //! The memory of large requests that are still arriving, or are queued by MULTI.
 //!
-//! Half a request can neither run nor give its memory back. So once such requests exceed the budget (`account.rs`), the node reads
-//! them one at a time, and TCP holds the other clients back. They have a sum of their own, as they go on to wait for accounts.
+//! Half a request can neither run nor give its memory back. So once such requests exceed the budget (`permit.rs`), the node reads
+//! them one at a time, and TCP holds the other clients back.
 
-use super::account::{SMALL_REPLY_BYTES, budget};
-use super::line::{self, Line, Precedence, Verdict};
+use super::line::{Line, Precedence, Verdict};
+use super::permit::{INPUT, Permit, SMALL_REPLY_BYTES, budget, sum};
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// A client loses its turn if it sends nothing for so long, or has had it for so long.
 const SILENCE_NS: u64 = 200_000_000;
 const LONGEST_TURN_NS: u64 = 2_000_000_000;
 
-static BYTES: AtomicUsize = AtomicUsize::new(0);
 static TURN: Mutex<Option<Turn>> = Mutex::new(None);
 
 struct Turn {
@@ -26,41 +23,28 @@ struct Turn {
 /// The unfinished request of one connection.
 pub(crate) struct Upload {
     client: u64,
-    bytes: usize,
+    permit: Permit<INPUT>,
 }
 
 impl Upload {
     pub(crate) fn of(client: u64) -> Upload {
-        Upload { client, bytes: 0 }
+        Upload { client, permit: Permit::default() }
     }
 
     /// Sets its size.
     #[inline]
     pub(crate) fn set(&mut self, bytes: usize) {
-        let bytes = if bytes > SMALL_REPLY_BYTES { bytes } else { 0 };
-        if bytes != self.bytes {
-            self.change(bytes);
-        }
-    }
-
-    #[cold]
-    fn change(&mut self, bytes: usize) {
-        let before = BYTES.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-        self.bytes = bytes;
-        if bytes == 0 && before > budget() {
+        if self.permit.bytes() > 0 && bytes <= SMALL_REPLY_BYTES && sum(INPUT) > budget() {
             TURN.lock().take_if(|turn| turn.client == self.client);
         }
-        if bytes == 0 {
-            line::wake_first();
-        }
+        self.permit.set(bytes);
     }
 
     /// Whether more of it may be read now.
     #[inline]
     pub(crate) fn may_grow(&self, precedence: &mut Precedence) -> bool {
-        self.bytes == 0
-            || BYTES.load(Relaxed).saturating_sub(self.bytes) <= budget()
-            || self.takes_turn(precedence)
+        let own = self.permit.bytes();
+        own == 0 || sum(INPUT).saturating_sub(own) <= budget() || self.takes_turn(precedence)
     }
 
     #[cold]

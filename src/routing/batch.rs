@@ -266,8 +266,8 @@ impl<'a> Batch<'a> {
         self.reply_early().await;
         let Some(outlet) = &mut self.outlet else { return };
         let (request, shared, began) = (&mut self.client.request, &self.client.shared, Instant::now());
-        request.account.hold(if limits::may_be_awaited(shared) { self.bytes } else { 0 });
-        shared.figures.held.store(request.account.held(), Relaxed);
+        request.reply_permit.set(if limits::may_be_awaited(shared) { self.bytes } else { 0 });
+        shared.figures.held.store(request.reply_permit.bytes(), Relaxed);
         // Dropped answers have to be recalled while their records are certain to be kept.
         let kept_until_ns =
             asked.iter().flatten().map(|asked| asked.run.kept_until_ns).min().unwrap_or(u64::MAX);
@@ -277,7 +277,7 @@ impl<'a> Batch<'a> {
         shared.figures.held.store(0, Relaxed);
         *self.until += began.elapsed();
         if is_sent {
-            request.account.hold(0);
+            request.reply_permit.set(0);
             request.relayed_bytes = 0;
             let left: usize = self.answered.answers.iter().map(|(_, answer)| answer.len()).sum();
             self.drained_bytes += std::mem::replace(&mut self.bytes, left).saturating_sub(left);

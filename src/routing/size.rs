@@ -1,4 +1,4 @@
-//! Keeps the answers of other nodes within the memory budget (`memory/account.rs`).
+//! Keeps the answers of other nodes within the memory budget (`memory/permit.rs`).
 //!
 //! The size of an answer shows only when it arrives, and a link cannot wait. So an answer beyond the budget is dropped as if it were
 //! lost. Its request waits for memory and is retried: a read runs again, and a write gets its answer from its record.
@@ -101,7 +101,7 @@ pub(super) fn veto(part: &Part, sent: Sent) -> Option<Veto> {
         _ => Remedy::Refuse,
     };
     Some(match (remedy, sent) {
-        // A lone answer does not wait in a link, so only the accounts matter.
+        // A lone answer does not wait in a link, so only the permits matter.
         (Remedy::Repeat, Sent::Alone) => {
             |bytes| drop_large_if(bytes, memory::is_used_up).or_else(|| refuse_read(bytes))
         }
@@ -156,14 +156,15 @@ impl PendingRequest<'_> {
     pub(super) async fn await_memory(&mut self, bytes: usize) {
         let (request, shared) = (&mut self.client.request, &self.client.shared);
         // A request that holds too little memory gives it up, and queues for the whole amount like any other.
-        if request.account.held() < bytes {
-            request.account.hold(0);
+        if request.reply_permit.bytes() < bytes {
+            request.reply_permit.set(0);
         }
         let count = self.request.parts.len().max(1) * (1 + request.later_requests as usize);
         let bytes = memory::guess_replies(bytes, count);
         let began = Instant::now();
-        let is_over =
-            |precedence: &mut _| shared.has_given_up() || request.account.expect_in_turn(bytes, precedence);
+        let is_over = |precedence: &mut _| {
+            shared.has_given_up() || request.reply_permit.expect_in_turn(bytes, precedence)
+        };
         self.worker.await_memory(Line::Hold, is_over).await;
         self.until += began.elapsed();
     }

@@ -1,4 +1,4 @@
-//! Waits for the memory budget of requests (`memory/account.rs`).
+//! Waits for the memory budget of requests (`memory/permit.rs`).
 
 use super::Worker;
 use crate::memory::{Line, Precedence};

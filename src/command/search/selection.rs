@@ -2,7 +2,7 @@
 
 use crate::config::id;
 use crate::engine::error::CmdError;
-use crate::memory::Account;
+use crate::memory::Permit;
 use crate::state::State;
 use crate::store::index::language::Language;
 use crate::store::index::query::{self, Context, Query};
@@ -32,13 +32,13 @@ pub(super) struct Selection {
     /// About the memory of the request itself.
     bytes: usize,
     /// Covers these bytes and those of the results.
-    account: Account,
+    permit: Permit,
 }
 
 impl Selection {
     /// Checks that its results may take so many `bytes`.
     pub(super) fn claim(&mut self, bytes: usize) -> Result<(), CmdError> {
-        self.account.raise_to(self.bytes + bytes).then_some(()).ok_or(CROWDED)
+        self.permit.raise_to(self.bytes + bytes).then_some(()).ok_or(CROWDED)
     }
 
     /// Checks that the request itself may take so many more `bytes`.
@@ -73,15 +73,15 @@ pub(super) struct Common<'a> {
     default_dialect: u8,
     timeout_ms: Option<u64>,
     bytes: usize,
-    account: Account,
+    permit: Permit,
 }
 
 impl<'a> Common<'a> {
     /// Claims the memory for parsing a request.
     pub(super) fn begin(defaults: Defaults, args: Args<'a>) -> Result<Common<'a>, CmdError> {
         let bytes = parsed_bytes(args);
-        let mut account = Account::default();
-        account.raise_to(bytes).then_some(()).ok_or(CROWDED)?;
+        let mut permit = Permit::default();
+        permit.raise_to(bytes).then_some(()).ok_or(CROWDED)?;
         Ok(Common {
             context: Context::default(),
             scorer: SCORER,
@@ -89,7 +89,7 @@ impl<'a> Common<'a> {
             default_dialect: defaults.dialect,
             timeout_ms: defaults.timeout_ms,
             bytes,
-            account,
+            permit,
         })
     }
 
@@ -126,7 +126,7 @@ impl<'a> Common<'a> {
             gives_arrays: self.context.dialect >= 3,
             timeout_ms: self.timeout_ms,
             bytes: self.bytes,
-            account: self.account,
+            permit: self.permit,
         })
     }
 

@@ -16,7 +16,7 @@ use crate::engine::table::facts::Edit;
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
-use crate::memory::Account;
+use crate::memory::Permit;
 use crate::store::partial::{Extent, Part};
 use crate::store::types::listpack::Element;
 use crate::store::types::set::{Set, SetLimits};
@@ -323,7 +323,7 @@ fn subtract<'a>(sources: &Sources<'a>, limit: usize, visit: impl FnMut(Element<'
     let others_len: usize = others.iter().map(|set| set.len()).sum();
     if others.len() > 2
         && others_len < first.map_or(0, Set::len)
-        && let Some(_memory) = Account::of(others_len * REMEMBERED_BYTES)
+        && let Some(_memory) = Permit::of(others_len * REMEMBERED_BYTES)
     {
         let gone: HashSet<Element<'a>, ahash::RandomState> =
             others.iter().flat_map(|set| set.iter()).collect();

@@ -82,7 +82,7 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
             return Err(error::PROCESS_IS_FULL.into());
         }
     }
-    // A forwarded request has its account at its client's node, and waits only there.
+    // A forwarded request has its permits at its client's node, and waits only there.
     let is_own = !client.is_peer() && !client.shared.is_detached;
     if is_own && memory::is_used_up() && client.request.progress.is_none() {
         if context.out.len() > SMALL_REPLY_BYTES {
@@ -92,7 +92,7 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
         // once.
         if may_reply_much(context, command, args) {
             let request = &mut context.client.request;
-            if !request.account.expect_in_turn(0, &mut request.precedence) {
+            if !request.reply_permit.expect_in_turn(0, &mut request.precedence) {
                 return Ok(Some(Line::Hold));
             }
         }
@@ -123,7 +123,7 @@ fn try_admit(context: &mut RequestContext, command: &Command, args: Args) -> Res
         return if fits { Ok(None) } else { Err(error::TAKES_TOO_MUCH.into()) };
     }
     let request = &mut context.client.request;
-    match request.account.book_in_turn(cost, &mut request.precedence) {
+    match request.work_permit.book_in_turn(cost, &mut request.precedence) {
         Verdict::Admitted => Ok(None),
         Verdict::Wait => Ok(Some(Line::Book)),
         Verdict::Never => Err(error::TAKES_TOO_MUCH.into()),

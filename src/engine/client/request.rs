@@ -5,6 +5,7 @@ use super::other_clients::OtherClients;
 use crate::engine::keys::Located;
 use crate::engine::run::blocking::{Nothing, Timeout};
 use crate::engine::run::sliced::Progress;
+use crate::memory::{Permit, REPLIES};
 use crate::state::clients::waiting::Waiter;
 use crate::state::warm::{Fetches, Refusal};
 use shoal_protocol::resp::OwnedArgs;
@@ -41,8 +42,10 @@ pub struct InFlight {
     pub(crate) listed: Option<Box<crate::engine::memcache::page::Position>>,
     /// What is known of its first key, if it is of memcached.
     pub(crate) located: Option<Located>,
-    /// The memory for the large requests of the connection's turn, and for their replies until these are sent.
-    pub(crate) account: crate::memory::Account,
+    /// The memory for the large requests of the connection's turn.
+    pub(crate) work_permit: Permit,
+    /// The memory for their replies, until these are sent.
+    pub(crate) reply_permit: Permit<REPLIES>,
     /// The bytes of long answers from other nodes that have not been sent to the client yet. For a peer's request:
     /// those of this node's earlier answers to the same pipeline.
     pub(crate) relayed_bytes: usize,
@@ -75,6 +78,15 @@ pub struct InFlight {
     /// Whether messages in the inbox must be sent before its reply: see
     /// [`Client::hear_less`](super::Client::hear_less).
     pub(crate) hears_less: bool,
+}
+
+impl InFlight {
+    /// Gives back all its memory but that of so many bytes of `unsent` replies.
+    #[inline]
+    pub(crate) fn keep_memory_of(&mut self, unsent: usize) {
+        self.work_permit.set(0);
+        self.reply_permit.set(unsent);
+    }
 }
 
 /// A blocked request.

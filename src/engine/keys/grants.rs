@@ -1,10 +1,10 @@
 //! Memory for commands that copy or combine values: a few bytes of request may ask for more than the process has.
 //!
-//! A command asks before it changes anything, and keeps the [`Account`] until it returns.
+//! A command asks before it changes anything, and keeps the [`Permit`] until it returns.
 
 use super::Keys;
 use crate::engine::error::{CmdError, NO_ROOM, TAKES_TOO_MUCH};
-use crate::memory::{self, Account, SMALL_BYTES};
+use crate::memory::{self, Permit, SMALL_BYTES};
 use crate::state::State;
 use crate::store::entry::{Entry, INLINE_MAX, ValueRef};
 use std::sync::Arc;
@@ -29,8 +29,8 @@ impl<'s> Keys<'s> {
     }
 
     /// Memory to copy the value of `key` to another key if it `stays`, or else to move it there.
-    pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Account, CmdError> {
-        let Some(entry) = self.peek(key) else { return Ok(Account::default()) };
+    pub(crate) fn grant_for_moving(&self, key: &[u8], stays: bool) -> Result<Permit, CmdError> {
+        let Some(entry) = self.peek(key) else { return Ok(Permit::default()) };
         let is_undoable = self.held.iter().any(|(_, partition)| partition.uncommitted.is_some());
         // Keys share a long string.
         let is_cloned = (stays || is_undoable) && matches!(entry.value(), ValueRef::Object(_));
@@ -49,7 +49,7 @@ impl<'s> Keys<'s> {
 
     /// Memory to change the string at `key` in place, and to extend it to `len` bytes if it is shorter.
     #[inline]
-    pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Account, CmdError> {
+    pub(crate) fn grant_for_editing(&self, key: &[u8], len: usize) -> Result<Permit, CmdError> {
         let bytes = match self.peek(key).map(Entry::value) {
             // A reply, a snapshot or another key shares the bytes, so the edit copies them. Growing that copy copies
             // them again.
@@ -72,28 +72,28 @@ impl Grants<'_> {
 
     /// Memory for temporary data of so many `bytes`.
     #[inline]
-    pub(crate) fn for_work(self, bytes: usize) -> Result<Account, CmdError> {
+    pub(crate) fn for_work(self, bytes: usize) -> Result<Permit, CmdError> {
         self.for_change(bytes, 0)
     }
 
     /// Memory for a command that replicas run too, and that takes so many `bytes` at each.
     #[inline]
-    pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Account, CmdError> {
+    pub(crate) fn for_replayed_work(self, bytes: usize) -> Result<Permit, CmdError> {
         let fits_elsewhere = self.state.replays_at_other_nodes(bytes) || self.is_settled();
         if fits_elsewhere { self.for_work(bytes) } else { Err(TAKES_TOO_MUCH) }
     }
 
     /// Memory for a new value of so many `bytes`.
     #[inline]
-    pub(crate) fn for_value(self, bytes: usize) -> Result<Account, CmdError> {
+    pub(crate) fn for_value(self, bytes: usize) -> Result<Permit, CmdError> {
         self.for_change(bytes, bytes)
     }
 
     /// Memory for a command that allocates `bytes` itself, and gives a key a value of `stored` bytes.
-    fn for_change(self, bytes: usize, stored: usize) -> Result<Account, CmdError> {
+    fn for_change(self, bytes: usize, stored: usize) -> Result<Permit, CmdError> {
         let unsent = if stored > 0 { self.unsent_bytes } else { 0 };
         if bytes.max(stored + unsent) <= SMALL_BYTES || self.is_settled() {
-            return Ok(Account::default());
+            return Ok(Permit::default());
         }
         let is_sent = self.sends_values && self.state.writes_effects();
         // The value is encoded before it becomes an effect. The buffer with the earlier ones may move as it grows.
@@ -104,6 +104,6 @@ impl Grants<'_> {
         } else {
             self.state.replays_at_other_nodes(bytes.min(stored))
         };
-        Account::of(bytes + sent).filter(|_| fits_elsewhere).ok_or(TAKES_TOO_MUCH)
+        Permit::of(bytes + sent).filter(|_| fits_elsewhere).ok_or(TAKES_TOO_MUCH)
     }
 }

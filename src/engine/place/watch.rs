@@ -8,7 +8,7 @@ use crate::engine::client::Client;
 use crate::engine::error::PROCESS_IS_FULL;
 use crate::engine::table;
 use crate::engine::table::facts::Fact;
-use crate::memory::{self, Account};
+use crate::memory::{self, Permit};
 use crate::ordered::CollectTree;
 use crate::state::State;
 use crate::state::transaction::{Seen, WatchedKey, encode};
@@ -66,7 +66,7 @@ pub(crate) fn note_seen(client: &mut Client, request: &Forwarded, answer: Bytes)
     }
     let reply = if !answer.starts_with(SEEN) {
         answer
-    } else if let Some(_grant) = Account::of(memory::list_growth(&watching.elsewhere, new.len())) {
+    } else if let Some(_grant) = Permit::of(memory::list_growth(&watching.elsewhere, new.len())) {
         watching.elsewhere.extend(new.into_iter().map(|(key, seen)| WatchedKey {
             db,
             key: key.to_vec(),

@@ -16,7 +16,7 @@ use crate::engine::table::Row;
 use crate::engine::table::command::Command;
 use crate::engine::table::facts::Fact;
 use crate::engine::{Single, under_locks};
-use crate::memory::Account;
+use crate::memory::Permit;
 use crate::state::State;
 use crate::state::snapshots::DumpNotice;
 use crate::store::db::Dumping;
@@ -128,7 +128,7 @@ fn says_replace(options: Args) -> bool {
 
 /// Memory for two more copies of a value of `bytes`. It is granted only if the command will still get what it needs
 /// itself.
-fn grant(state: &State, bytes: usize) -> Option<Account> {
-    drop(Account::of(bytes * (4 + state.copies_of_a_change()))?);
-    Account::of(2 * bytes)
+fn grant(state: &State, bytes: usize) -> Option<Permit> {
+    drop(Permit::of(bytes * (4 + state.copies_of_a_change()))?);
+    Permit::of(2 * bytes)
 }

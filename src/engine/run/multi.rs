@@ -5,7 +5,7 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::Keys;
 use crate::engine::table::Row;
 use crate::engine::table::needs::selected;
-use crate::memory::{self, Account};
+use crate::memory::{self, Permit};
 use crate::state::State;
 use shoal_protocol::resp::{Args, OwnedArgs};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Memory for the queue of `client` to take one more request.
 #[inline(never)]
-pub(in crate::engine) fn grant_for_queueing(client: &Client) -> Option<Account> {
-    Account::of(client.multi.as_ref().map_or(0, |multi| memory::list_growth(&multi.queue, 1)))
+pub(in crate::engine) fn grant_for_queueing(client: &Client) -> Option<Permit> {
+    Permit::of(client.multi.as_ref().map_or(0, |multi| memory::list_growth(&multi.queue, 1)))
 }
 
 /// Adds a request to the transaction that the client is queueing.

@@ -13,7 +13,7 @@ use crate::engine::keys::messages::add_fingerprints;
 use crate::engine::place::forwarded::{Form, Forwarded};
 use crate::engine::record::report;
 use crate::engine::table;
-use crate::memory::Earmark;
+use crate::memory::{MESSAGES, Permit};
 use crate::state::State;
 use crate::state::clients::client_flag;
 use crate::state::pubsub::notice::{Message, ReleasedRequest, bytes_of};
@@ -46,7 +46,7 @@ pub(crate) struct Messages {
     /// The total size of the messages in `steps`.
     bytes: usize,
     /// Room for encoding them, kept while the connection waits for other nodes.
-    earmark: Earmark,
+    permit: Permit<MESSAGES>,
 }
 
 /// How subscriptions have changed.
@@ -70,7 +70,7 @@ impl Messages {
             }
         }
         // The outboxes keep that memory from here on.
-        self.earmark.set(0);
+        self.permit.set(0);
         self.steps.sort_by_key(|(position, _)| *position);
         state.release(client, self.steps.into_iter().map(|(_, step)| step).collect(), &self.targets)
     }
@@ -90,7 +90,7 @@ impl Messages {
     ) -> Vec<(Position, ReleasedRequest)> {
         let removed = Vec::from_iter(self.steps.extract_if(.., |(position, step)| chosen(*position, step)));
         self.bytes -= removed.iter().map(|(_, step)| bytes_of(&step.messages)).sum::<usize>();
-        self.earmark.set(self.bytes);
+        self.permit.set(self.bytes);
         removed
     }
 
@@ -102,7 +102,7 @@ impl Messages {
     fn add(&mut self, position: Position, step: ReleasedRequest, targets: &Targets) {
         self.targets.extend(targets);
         self.bytes += bytes_of(&step.messages);
-        self.earmark.set(self.bytes);
+        self.permit.set(self.bytes);
         self.steps.push((position, step));
     }
 }

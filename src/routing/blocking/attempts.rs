@@ -36,7 +36,7 @@ impl PendingRequest<'_> {
     /// Runs the blocking request in `part` until it ends, and returns its reply.
     pub(in crate::routing) async fn block(&mut self, part: &Part) -> Vec<u8> {
         // Others must not wait for memory as long as this request waits for a key.
-        self.client.request.account.settle(0);
+        self.client.request.keep_memory_of(0);
         let args = part.requests[0].as_args();
         let db = self.request.caller.db;
         let row = table::find(args).expect("it has been placed");
@@ -111,7 +111,7 @@ impl Attempts<'_, '_> {
                 // The client never sees these empty answers, so a later failover must not make its reply UNKNOWN.
                 if answers.iter().all(|answer| Vain::is(answer)) {
                     client.conditions.lease = lease;
-                    client.request.account.settle(0);
+                    client.request.keep_memory_of(0);
                     client.report.is_counted = false;
                     return answers;
                 }

@@ -114,7 +114,7 @@ impl PendingRequest<'_> {
                             Ok(answer)
                                 if may_wait
                                     && size::must_wait(answer.len())
-                                    && self.client.request.account.held() < answer.len()
+                                    && self.client.request.reply_permit.bytes() < answer.len()
                                     && !part.is_attempt() =>
                             {
                                 let bytes = answer.len();

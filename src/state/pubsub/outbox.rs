@@ -6,7 +6,7 @@
 use super::notice::{Item, Parcel};
 use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
-use crate::memory::{self, Earmark};
+use crate::memory::{self, MESSAGES, Permit};
 use crate::state::cluster::awaited::belongs_to;
 use crate::state::replication::Waits;
 use atomic_waker::AtomicWaker;
@@ -55,14 +55,14 @@ struct Queue {
     /// The numbers and sizes of the items that are too large to be encoded in the reserve.
     large: VecDeque<(u64, usize)>,
     /// Room for encoding the largest item that is yet to be sent. Large items are encoded one at a time.
-    earmark: Earmark,
+    permit: Permit<MESSAGES>,
 }
 
 impl Queue {
     /// Keeps room for encoding the items after this `number`.
-    fn earmark_after(&mut self, number: u64) {
+    fn keep_room_after(&mut self, number: u64) {
         let sizes = self.large.iter().filter(|(other, _)| *other > number).map(|(_, bytes)| *bytes);
-        self.earmark.set(sizes.max().unwrap_or(0));
+        self.permit.set(sizes.max().unwrap_or(0));
     }
 }
 
@@ -182,7 +182,7 @@ impl Outbox {
         // This node's own items are not encoded.
         if parcel.bytes > memory::SMALL_BYTES && self.node != 0 {
             queue.large.push_back((number, parcel.bytes));
-            queue.earmark.raise_to(parcel.bytes);
+            queue.permit.set(queue.permit.bytes().max(parcel.bytes));
         }
         queue.items.push_back((parcel, waits));
         if queue.sent + 1 == queue.items.len() {
@@ -213,13 +213,13 @@ impl Outbox {
 
     /// Keeps room for encoding all items again, while there is no link. Those that were sent still await their answer.
     pub(crate) fn note_lost_link(&self) {
-        self.queue.lock().earmark_after(0);
+        self.queue.lock().keep_room_after(0);
     }
 
     /// Has all items sent again, on a new link.
     pub(crate) fn rewind(&self) {
         let queue = &mut *self.queue.lock();
-        queue.earmark_after(0);
+        queue.keep_room_after(0);
         queue.sent = 0;
     }
 
@@ -251,7 +251,7 @@ impl Outbox {
             return Poll::Pending;
         }
         let last = self.done() + queue.sent as u64;
-        queue.earmark_after(last);
+        queue.keep_room_after(last);
         Poll::Ready(Batch { items, last })
     }
 
@@ -269,7 +269,7 @@ impl Outbox {
         }
         let done = self.done.fetch_add(count as u64, Ordering::AcqRel) + count as u64;
         queue.large.retain(|(number, _)| *number > done);
-        queue.earmark_after(done + queue.sent as u64);
+        queue.keep_room_after(done + queue.sent as u64);
         queue.waiters.extract_if(.., |(number, _)| *number <= done).for_each(|(_, waker)| waker.wake());
     }
 
@@ -384,7 +384,7 @@ mod tests {
     #[test]
     fn room_is_kept_for_the_largest_item_that_has_to_be_encoded() {
         let outbox = opened();
-        let megabytes = || outbox.queue.lock().earmark.bytes() >> 20;
+        let megabytes = || outbox.queue.lock().permit.bytes() >> 20;
         let send = || assert!(outbox.poll_batch(&mut Context::from_waker(Waker::noop())).is_ready());
         for size in [3 << 20, 1 << 20, 1] {
             outbox.tell(Item::Invalidate(9, Some(vec![vec![0; size]])));

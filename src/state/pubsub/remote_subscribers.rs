@@ -3,7 +3,7 @@
 
 use super::notice::OVERHEAD_BYTES;
 use super::{Kind, hears_events, in_database_zero};
-use crate::memory::{self, Account};
+use crate::memory::{self, Permit};
 use crate::text::glob::Reading;
 use hashbrown::HashMap;
 
@@ -49,7 +49,7 @@ impl RemoteSubscribers {
     fn insert(&mut self, kind: Kind, name: &[u8], count: usize) {
         let counts = &mut self.counts[kind as usize];
         let growth = memory::table_growth::<(Box<[u8]>, Reading)>(counts.len(), counts.capacity(), 1);
-        let grant = Account::of(2 * (growth + name.len()) + OVERHEAD_BYTES);
+        let grant = Permit::of(2 * (growth + name.len()) + OVERHEAD_BYTES);
         if grant.is_none() || memory::is_critical() {
             tracing::warn!(
                 "the process has no memory for the subscriptions of another node, which now gets all messages"

@@ -32,7 +32,7 @@ pub(crate) use tracker::{Redirect, push_invalidation};
 use super::notice::Change;
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
-use crate::memory::Account;
+use crate::memory::Permit;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use crossbeam::utils::CachePadded;
 use parking_lot::{Mutex, RwLock};
@@ -219,7 +219,7 @@ impl Tracking {
 
     /// Records that `reader` has read `key`.
     pub(crate) fn remember(&self, partition: &mut Partition, key: &[u8], reader: Reader) {
-        let memory = Account::of(partition.tracked.growth());
+        let memory = Permit::of(partition.tracked.growth());
         if memory.is_none() {
             self.forget_all(partition);
         }

@@ -106,7 +106,7 @@ impl Table {
 
     fn fill(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
         let cells = Self::check(a, b, max_bytes)?;
-        let _memory = memory::Account::of(cells * 4).ok_or(TooLarge)?;
+        let _memory = memory::Permit::of(cells * 4).ok_or(TooLarge)?;
         let mut cells = vec![0; cells];
         let width = b.len() + 1;
         for (i, &byte) in a.iter().enumerate() {

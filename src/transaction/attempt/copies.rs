@@ -16,7 +16,7 @@ use crate::engine::run::ahead::moving::Move;
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
 use crate::engine::table::uses::read_mode;
-use crate::memory::{self, Account, Copies};
+use crate::memory::{self, Copies, Permit};
 use crate::state::keyspace::ScratchPartitions;
 use crate::state::keyspace::events::recording;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
@@ -176,7 +176,7 @@ impl Attempt {
         // Each participant has checked that its copies fit here, but by an older figure and without knowing of the
         // others.
         let bytes: usize = copies.iter().map(|copy| copy.keys.effects.len()).sum();
-        let memory = Account::or_later(DECODED_PER_BYTE * bytes).map_err(|verdict| {
+        let memory = Permit::or_later(DECODED_PER_BYTE * bytes).map_err(|verdict| {
             if verdict == memory::Verdict::Wait { Abort::Paused } else { Abort::NoMemory }
         })?;
         let mut offers = Vec::new();

@@ -1,11 +1,13 @@
-//! Keeps the results that a coordinator collects in the account of its request (`memory/account.rs`).
+//! Keeps the results that a coordinator collects within the permit of its request (`memory/permit.rs`).
 //!
 //! Their size shows only when they arrive, and by then the attempt has locks, so it must not wait. If the budget is used up, it drops
 //! them and aborts. The request then waits for as much memory as it has learned that it needs.
 
 use super::{Attempt, Origin, Way};
 use crate::engine::client::Client;
-use crate::memory::{ALWAYS_ALLOWED, Account, Copies, Line, SMALL_REPLY_BYTES, Verdict, fits, guess_replies};
+use crate::memory::{
+    ALWAYS_ALLOWED, Copies, Line, Permit, REPLIES, SMALL_REPLY_BYTES, Verdict, fits, guess_replies,
+};
 use crate::state::transaction::{Answer, End, Output};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
 use shoal_protocol::resp;
@@ -14,7 +16,7 @@ use std::time::Duration;
 /// The memory of a request, through all its attempts.
 #[derive(Default)]
 pub(in crate::transaction) struct Memory {
-    account: Account,
+    permit: Permit<REPLIES>,
     /// The bytes of the results of the present attempt.
     received: usize,
     /// The bytes of the answers to earlier requests of its pipeline.
@@ -33,7 +35,7 @@ impl Memory {
         Memory {
             later_requests: request.later_requests as usize,
             earlier_bytes: request.relayed_bytes,
-            covered: request.account.held(),
+            covered: request.reply_permit.bytes(),
             ..Memory::default()
         }
     }
@@ -45,9 +47,9 @@ impl Memory {
             return true;
         }
         if self.received <= self.covered {
-            self.account.expect(self.received);
+            self.permit.expect(self.received);
         } else if !self.has_dropped {
-            self.has_dropped = !self.account.try_expect(self.expected());
+            self.has_dropped = !self.permit.try_expect(self.expected());
         }
         !self.has_dropped
     }
@@ -56,19 +58,19 @@ impl Memory {
         guess_replies(self.received, 1 + self.later_requests)
     }
 
-    /// Frees the accounts of the request and its `connection` before a wait. The requests that it waits for may
+    /// Frees the permits of the request and its `connection` before a wait. The requests that it waits for may
     /// themselves be waiting for this memory.
     fn release(&mut self, connection: &mut Client) {
-        connection.request.account.hold(0);
-        self.account.hold(0);
+        connection.request.reply_permit.set(0);
+        self.permit.set(0);
         self.covered = 0;
     }
 
     /// Leaves the memory to the `connection`, which keeps the reply until it is sent.
     pub(in crate::transaction) fn hand_over(&mut self, connection: &mut Client) {
-        let account = &mut connection.request.account;
-        account.hold(account.held().max(self.account.held()));
-        self.account.hold(0);
+        let permit = &mut connection.request.reply_permit;
+        permit.set(permit.bytes().max(self.permit.bytes()));
+        self.permit.set(0);
     }
 }
 
@@ -77,14 +79,14 @@ impl Origin {
     /// queues to book that memory again.
     pub(in crate::transaction) async fn pause(&self, connection: &mut Client, delay: Duration) {
         self.memory.borrow_mut().release(connection);
-        let account = &mut connection.request.account;
+        let permit = &mut connection.request.work_permit;
         let shared = &connection.shared;
-        let bytes = account.make_way();
+        let bytes = permit.make_way();
         self.net.sleep(delay).await;
         if bytes > 0 {
             // If the memory never comes, the next attempt is refused for lack of it.
             let is_over = |precedence: &mut _| {
-                shared.has_given_up() || account.book_in_turn(bytes, precedence) != Verdict::Wait
+                shared.has_given_up() || permit.book_in_turn(bytes, precedence) != Verdict::Wait
             };
             self.net.worker().await_memory(Line::Book, is_over).await;
         }
@@ -100,7 +102,7 @@ impl Origin {
             let bytes = memory.expected().saturating_mul(2);
             memory.release(connection);
             let is_over = |precedence: &mut _| {
-                connection.shared.has_given_up() || memory.account.expect_in_turn(bytes, precedence)
+                connection.shared.has_given_up() || memory.permit.expect_in_turn(bytes, precedence)
             };
             Box::pin(self.net.worker().await_memory(Line::Hold, is_over)).await;
         }

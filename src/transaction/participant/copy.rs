@@ -2,7 +2,7 @@
 
 use crate::command::stream::read::{entries_read, part_read};
 use crate::engine::table;
-use crate::memory::{self, Account, For, Verdict};
+use crate::memory::{self, For, Permit, Verdict};
 use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::partition::Partition;
@@ -48,12 +48,12 @@ pub(super) async fn has_outgrown(net: &Net, step: &Step, read_bytes: usize) -> b
 ///
 /// Each reader gets its own copy, and a coordinator cannot refuse what arrives. So if there is no memory for many
 /// readers at once, the step's locks on those keys become write locks.
-pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Result<Account, Answer> {
+pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Result<Permit, Answer> {
     let mut written_bytes = 0;
     for work in &step.work {
         match work {
             Work::Apply(_, change) => written_bytes += change.effects.len(),
-            // At the coordinator, the request has an account of its own.
+            // At the coordinator, the request has a permit of its own.
             Work::Call(call) | Work::Defer(_, call) if step.id.node != state.cluster.me() => {
                 written_bytes += call.args.as_args().extent()
             }
@@ -61,7 +61,7 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Re
         }
     }
     if read_bytes + written_bytes <= memory::SMALL_BYTES {
-        return Ok(Account::default());
+        return Ok(Permit::default());
     }
     let for_many = memory::Copies::Crowd.of(read_bytes);
     let fits_many = || state.fits_at_other_nodes(for_many) && for_many <= memory::room(For::Work);
@@ -84,8 +84,8 @@ pub(super) fn grant_for(state: &State, step: &mut Step, read_bytes: usize) -> Re
 }
 
 /// Books `bytes`, or returns the answer that refuses the step.
-pub(super) fn book(bytes: usize) -> Result<Account, Answer> {
-    Account::or_later(bytes)
+pub(super) fn book(bytes: usize) -> Result<Permit, Answer> {
+    Permit::or_later(bytes)
         .map_err(|verdict| if verdict == Verdict::Wait { Answer::Paused } else { Answer::NoMemory })
 }
 

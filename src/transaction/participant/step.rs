@@ -6,7 +6,7 @@ use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::{reply, table};
-use crate::memory::{self, Account};
+use crate::memory::{self, Permit};
 use crate::state::clients::limits;
 use crate::state::clients::pause::Paused;
 use crate::state::keyspace::Held;
@@ -36,11 +36,11 @@ pub(super) type Deferred = BTreeMap<u8, Vec<Call>>;
 pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     let state = &*net.worker().state;
     let read_bytes = copy::weigh(net, &step).await;
-    let _step_account = match copy::grant_for(state, &mut step, read_bytes) {
-        Ok(account) => account,
+    let _step_permit = match copy::grant_for(state, &mut step, read_bytes) {
+        Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
-    let (mut runner, deferred, _copies_account) = match lock_and_work(net, &mut step, read_bytes).await {
+    let (mut runner, deferred, _copies_permit) = match lock_and_work(net, &mut step, read_bytes).await {
         Ok(worked) => worked,
         Err(answer) => return answer,
     };
@@ -57,9 +57,9 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     if stepped.has_failed || has_nothing_to_confirm {
         return Answer::Stepped(stepped);
     }
-    // The replies may have to wait for replicas. This node's own transactions have an account already.
+    // The replies may have to wait for replicas. This node's own transactions have a permit already.
     let bytes = if step.id.node == state.cluster.me() { 0 } else { reply_bytes(&stepped.outputs) };
-    let Some(_replies_account) = Account::for_peer(bytes) else {
+    let Some(_replies_permit) = Permit::for_peer(bytes) else {
         limits::close_stalled(state, net.worker().stats());
         return Answer::Paused;
     };
@@ -117,7 +117,7 @@ async fn lock_and_work(
     net: &Net,
     step: &mut Step,
     read_bytes: usize,
-) -> Result<(Box<Runner>, Deferred, Account), Answer> {
+) -> Result<(Box<Runner>, Deferred, Permit), Answer> {
     let worker = net.worker();
     let state = &*worker.state;
     let (regions, _) = step.under();

@@ -77,7 +77,7 @@ fn assert_all_get_the_pages(cluster: &Cluster, addr: SocketAddr, request: &str) 
         assert!(length > PAGES * PAGE_BYTES, "only {length} bytes for {request}");
     }
     for node in &cluster.nodes {
-        eventually("the accounts are empty", || figure(&mut node.connect(), "request_memory_used") == 0);
+        eventually("the permits are empty", || figure(&mut node.connect(), "request_memory_used") == 0);
     }
 }
 

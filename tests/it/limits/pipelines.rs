@@ -71,7 +71,7 @@ fn get_and_count(nth: usize) -> (String, String) {
 
 fn assert_recovers(node: &Server) {
     assert_sound(node);
-    eventually("the accounts are empty", || figure(&mut node.connect(), "request_memory_used") == 0);
+    eventually("the permits are empty", || figure(&mut node.connect(), "request_memory_used") == 0);
 }
 
 #[test]

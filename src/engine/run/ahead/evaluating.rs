@@ -11,7 +11,7 @@ use crate::engine::error::{CmdError, PATH_TOO_COSTLY};
 use crate::engine::keys::Keys;
 use crate::engine::table::command::Command;
 use crate::engine::table::spec;
-use crate::memory::{Account, Aside};
+use crate::memory::{Aside, Permit};
 use crate::state::sync::elsewhere::Job;
 use crate::store::types::json::Json;
 use hashbrown::HashMap;
@@ -55,7 +55,7 @@ pub(in crate::engine::run) struct Snapshot {
     paths: Paths,
     documents: HashMap<Vec<u8>, Result<Option<Json>, CmdError>>,
     lease_epoch: u64,
-    _memory: Account,
+    _memory: Permit,
     /// No key is to be evicted for the clones.
     _aside: Mutex<Aside>,
 }
@@ -154,7 +154,7 @@ impl Snapshot {
         spec::visit(command, args, &mut |at, _| _ = found.insert(&args[at], (input.documents)(&args[at])));
         // Clones share most of their memory, but only until their keys are written.
         let weight: usize = found.values().flatten().flatten().map(|document| document.weight()).sum();
-        let memory = Account::within_budget(weight + 2 * args.extent())?;
+        let memory = Permit::within_budget(weight + 2 * args.extent())?;
         let aside = Aside::default();
         aside.set(found.values().flatten().flatten().map(|document| document.clone_bytes()).sum());
         let clones = found.into_iter().map(|(key, document)| (key.to_vec(), document.map(|it| it.cloned())));

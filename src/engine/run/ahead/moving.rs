@@ -8,7 +8,7 @@ use crate::engine::table::command::{Command, Databases};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::other_database;
 use crate::engine::table::spec::Usage;
-use crate::memory::{Account, aside};
+use crate::memory::{Permit, aside};
 use crate::process::uptime_ns;
 use crate::state::State;
 use crate::state::keyspace::partition::Partition;
@@ -75,7 +75,7 @@ pub(crate) struct Moving {
     wants: Wants,
     stage: Stage,
     shelf: Shelf,
-    memory: Account,
+    memory: Permit,
     _notice: DumpNotice,
 }
 
@@ -125,7 +125,7 @@ impl Moving {
         drop(partition);
         if pause.is_none() {
             self.stage = Stage::Over;
-            self.memory = Account::default();
+            self.memory = Permit::default();
         }
         pause
     }
@@ -143,7 +143,7 @@ impl Moving {
         let ready = match &mut self.stage {
             Stage::Planned => {
                 // Another value may have taken the place of the one that was planned for.
-                self.memory = Account::default();
+                self.memory = Permit::default();
                 self.memory = grant(state, entry.weight())?;
                 let mut out = effect::buffer_for(entry.weight());
                 let is_object = matches!(entry.value(), ValueRef::Object(_));

@@ -4,7 +4,7 @@ use super::{Ahead, Pause, SLICE_BYTES, grant};
 use crate::config::id;
 use crate::engine::client::Client;
 use crate::engine::encoding;
-use crate::memory::{Account, aside};
+use crate::memory::{Permit, aside};
 use crate::state::State;
 use crate::state::replication::effect;
 use crate::state::sync::elsewhere::Job;
@@ -23,7 +23,7 @@ pub(in crate::engine::run) enum Restoring {
     Copying {
         payload: Vec<u8>,
         is_sent: bool,
-        memory: Account,
+        memory: Permit,
     },
     Decoding(Job<Option<Restored>>),
     Over(Option<Restored>),
@@ -105,7 +105,7 @@ fn encode(value: &Value) -> Option<Vec<u8>> {
         Value::String(text) => text.len(),
         Value::Object(object) => object.weight(),
     };
-    let _memory = Account::of(2 * bytes)?;
+    let _memory = Permit::of(2 * bytes)?;
     let mut out = effect::buffer_for(bytes);
     match value {
         Value::String(text) => out.extend_from_slice(text),
