@@ -5,6 +5,7 @@
 //! | [`INPUT`] | requests that are still arriving | they are read one at a time (`upload.rs`) |
 //! | [`WORK`] | what is about to be allocated, so that nobody else counts on it | large requests wait |
 //! | [`REPLIES`] | unsent replies, and those that are expected | large requests wait |
+//! | [`CHANGES`] | undo logs and votes | what does not fit beside them waits or starts again |
 //! | [`MESSAGES`] | what will be allocated to encode them, and can then neither be refused nor wait | there is that much less room for all else |
 //!
 //! The *budget* is a quarter of the free memory. Beyond it large requests wait (`line.rs`), and the other three quarters let those
@@ -19,22 +20,22 @@ use super::line::{self, Line, Precedence, Verdict};
 use super::reserve::{USED_UP, note_pressure, note_used};
 use super::room::measure_before;
 use super::{ALWAYS_ALLOWED, Copies, For, SMALL_BYTES, bytes_aside, room};
-use crate::process::uptime_ns;
 use crossbeam::utils::CachePadded;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 pub(super) const INPUT: usize = 0;
 const WORK: usize = 1;
 pub(crate) const REPLIES: usize = 2;
-pub(crate) const MESSAGES: usize = 3;
+pub(crate) const CHANGES: usize = 3;
+pub(crate) const MESSAGES: usize = 4;
 
 /// Replies and other buffers up to this length need no permit, and never wait.
 pub(crate) const SMALL_REPLY_BYTES: usize = 64 << 10;
 /// The budget is one part in this many of the free memory.
 const BUDGET_DIVISOR: usize = 4;
 
-static SUMS: [CachePadded<AtomicUsize>; 4] = [const { CachePadded::new(AtomicUsize::new(0)) }; 4];
+static SUMS: [CachePadded<AtomicUsize>; 5] = [const { CachePadded::new(AtomicUsize::new(0)) }; 5];
 /// The sum of replies when a line was stuck, as by a slow reader. Others then run one at a time, instead of waiting for it.
 static TOLERATED: AtomicUsize = AtomicUsize::new(0);
 
@@ -115,7 +116,7 @@ impl Permit<WORK> {
     pub(crate) fn book_in_turn(&mut self, bytes: usize, precedence: &mut Precedence) -> Verdict {
         measure_before(bytes);
         let room = room(For::Work);
-        if bytes > room.saturating_add(sum(REPLIES)) {
+        if bytes > room.saturating_add(sum(REPLIES) + sum(CHANGES)) {
             return Verdict::Never;
         }
         let book = |is_stuck| {
@@ -187,9 +188,9 @@ pub(super) fn sum(pool: usize) -> usize {
     SUMS[pool].load(Relaxed)
 }
 
-/// The bytes that requests have of the budget.
+/// The bytes of the permits that large requests may have to wait for.
 pub(crate) fn bytes_in_budget() -> usize {
-    sum(WORK) + sum(REPLIES)
+    sum(WORK) + sum(REPLIES) + sum(CHANGES)
 }
 
 /// About the length of `count` replies, of which the first has so many `bytes`.
@@ -250,22 +251,10 @@ pub(crate) fn is_beyond_budget(bytes: usize) -> bool {
     (bytes > SMALL_REPLY_BYTES && super::is_used_up()) || (buffers > ALWAYS_ALLOWED && buffers > budget())
 }
 
-/// Whether buffers other than so many `own` bytes take more than the budget. Most buffers are freed soon, so what does not fit
-/// now may fit later.
+/// Whether buffers and uncommitted changes take more than the budget, apart from so many `own` bytes. Most of them are freed
+/// soon, so what does not fit now may fit later.
 pub(crate) fn is_taken_by_others(own: usize) -> bool {
-    bytes_aside().saturating_sub(own) > budget()
-}
-
-/// Whether [`is_taken_by_others`] holds now, or held at any call of this function in the last half second. A crowd of
-/// transactions that has just freed its buffers still has undo logs and votes, which count as data.
-pub(crate) fn was_taken_by_others(own: usize) -> bool {
-    const MOMENT_NS: u64 = 500_000_000;
-    static UNTIL_NS: AtomicU64 = AtomicU64::new(0);
-    let now_ns = uptime_ns();
-    if is_taken_by_others(own) {
-        UNTIL_NS.store(now_ns + MOMENT_NS, Relaxed);
-    }
-    now_ns < UNTIL_NS.load(Relaxed)
+    (bytes_aside() + sum(CHANGES)).saturating_sub(own) > budget()
 }
 
 /// Whether replies take twice the budget.

@@ -85,6 +85,20 @@ impl Part {
         Part::Scores(members.map(|(member, score)| (member.to_vec(), Some(score))).collect())
     }
 
+    /// The length of the strings and elements that it has copied. What it keeps of a stream or filter is left out.
+    pub(crate) fn bytes(&self) -> usize {
+        let value_bytes = |field: &Option<Field>| field.as_ref().map_or(0, |(value, _)| value.len());
+        match self {
+            Part::Bytes { runs, .. } => runs.iter().map(|(_, run)| run.len()).sum(),
+            Part::ListEnd { elements, .. } => elements.iter().map(Vec::len).sum(),
+            Part::ListElement { element, .. } | Part::ListMatches { element, .. } => element.len(),
+            Part::Fields(fields) => fields.iter().map(|(name, field)| name.len() + value_bytes(field)).sum(),
+            Part::Members(members) => members.iter().map(|(name, _)| name.len()).sum(),
+            Part::Scores(members) => members.iter().map(|(name, _)| name.len()).sum(),
+            Part::Nothing | Part::ListGap { .. } | Part::Stream(_) | Part::Filter(_) => 0,
+        }
+    }
+
     /// Puts the part back into the value of `entry`.
     pub(crate) fn restore(self, entry: &mut Entry) {
         if let Part::Bytes { len, runs } = self {

@@ -5,6 +5,7 @@
 //! which ends with its coordinator or its epoch. Prepared claims and decisions are as durable as the partition's keys.
 
 use super::{KeyLocks, Mode, Place, Record, Status, StoredChange, TransactionId, Vote};
+use crate::memory::{CHANGES, Permit};
 use crate::state::keyspace::partition::{DbKey, PartitionSet, Uncommitted};
 use crate::state::replication::{Waits, effect};
 use crate::state::sync::event_count::EventCount;
@@ -53,6 +54,8 @@ pub(crate) struct Claim {
     /// The changes made in place, with their undo log. They are lent to the partition while a command of the
     /// transaction runs.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
+    /// The memory of these changes, or at a replica of its vote.
+    pub(crate) permit: Permit<CHANGES>,
     /// The acknowledgements that make the vote of an ordered transaction durable. The next poll takes and awaits them.
     pub(crate) waits: Option<Box<Waits>>,
     /// Set while later transactions wait for this one to move in the order or end its turn.
@@ -254,6 +257,10 @@ impl Ledger {
     }
 
     fn add(&mut self, id: TransactionId, age: u64, locks: KeyLocks, stage: Stage, since_ns: u64) {
+        let mut permit = Permit::default();
+        if let Stage::Prepared(prepared) = &stage {
+            permit.set(prepared.change.effects.len());
+        }
         let claim = Claim {
             id,
             locks,
@@ -264,6 +271,7 @@ impl Ledger {
             delegated: None,
             is_slow: false,
             uncommitted: None,
+            permit,
             waits: None,
             awaited: None,
         };

@@ -176,8 +176,12 @@ async fn lock_and_work(
         for (_, partition) in &mut held {
             partition.suspend();
         }
+        drop(held);
         // Start again, rather than commit without a command that has failed only because other requests have the memory.
-        if runner.is_crowded_out() && net.unix_ns().saturating_sub(step.age) < MEMORY_PATIENCE_NS {
+        if runner.lacks_memory()
+            && net.unix_ns().saturating_sub(step.age) < MEMORY_PATIENCE_NS
+            && runner.is_crowded_out(&enter(net, step.held).await)
+        {
             return Err(Answer::Paused);
         }
         done?;

@@ -72,14 +72,16 @@ impl Runner {
         self.replies = HeldReplies::default();
     }
 
-    /// Whether a command has lacked memory that other requests have.
-    pub(in crate::transaction) fn is_crowded_out(&self) -> bool {
-        let has_lacked_memory = self.has_lacked_memory || self.replies.has_dropped;
-        let own_bytes = self.replies.bytes();
-        // The call also records a crowd. So it is made for large replies that fit, too: the next one may fail just after the crowd.
-        let is_crowded =
-            (has_lacked_memory || own_bytes > memory::SMALL_BYTES) && memory::was_taken_by_others(own_bytes);
-        has_lacked_memory && is_crowded
+    /// Whether a command or its reply has not fit.
+    pub(super) fn lacks_memory(&self) -> bool {
+        self.has_lacked_memory || self.replies.has_dropped
+    }
+
+    /// Whether others have much memory, beside its replies and what its transaction has changed in the `held` partitions.
+    pub(super) fn is_crowded_out(&self, held: &Held) -> bool {
+        let claims = held.iter().filter_map(|(_, partition)| partition.claim(self.id));
+        let changed_bytes: usize = claims.map(|claim| claim.permit.bytes()).sum();
+        memory::is_taken_by_others(self.replies.bytes() + changed_bytes)
     }
 
     /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.

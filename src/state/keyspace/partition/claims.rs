@@ -112,7 +112,9 @@ impl Partition {
     pub(crate) fn suspend(&mut self) {
         let Some(uncommitted) = self.interrupt_undoable() else { return };
         let claim = uncommitted.owner.and_then(|id| self.ledger_mut().claim_mut(id));
-        claim.expect("a claim outlasts its commands").uncommitted = Some(uncommitted);
+        let claim = claim.expect("a claim outlasts its commands");
+        claim.permit.set(uncommitted.bytes());
+        claim.uncommitted = Some(uncommitted);
     }
 
     /// Undoes what transaction `id` has changed in place, and removes its claim.

@@ -56,6 +56,8 @@ pub(crate) struct Uncommitted {
     /// The partition's number.
     number: u8,
     log: Vec<Undo>,
+    /// About the bytes of the values in the log.
+    saved_bytes: usize,
     /// The records of the log that restore a key as a whole, by the key's hash.
     saved: HashTable<usize>,
     /// Keys of which something expired. That is not undone, so replicas need their state after a rollback.
@@ -96,6 +98,7 @@ impl Uncommitted {
         }
         let rehash = |at: &usize| self.log[*at].key().map_or(0, |(_, key)| wide_hash(key));
         self.saved.insert_unique(wide_hash(key), self.log.len(), rehash);
+        self.saved_bytes += entry.as_ref().map_or(0, Entry::weight);
         self.log.push(entry.map_or_else(|| Undo::Absent((db, key.into())), |entry| Undo::Entry(db, entry)));
         None
     }
@@ -118,6 +121,7 @@ impl Uncommitted {
     /// Saves a `part` of the value of `entry`, unless it is known what its key was.
     pub(crate) fn save_part(&mut self, db: usize, entry: &Entry, part: Part) {
         if !self.has_saved(db, entry.key()) {
+            self.saved_bytes += part.bytes();
             self.log.push(Undo::Part(db, entry.with_value(Payload::Int(0)), part));
         }
     }
@@ -215,6 +219,11 @@ impl Uncommitted {
     /// at the coordinator.
     pub(crate) fn take_change(&mut self, client: u64) -> StoredChange {
         StoredChange::new(std::mem::take(&mut self.effects), &self.keys(), client, &self.events)
+    }
+
+    /// About the memory that is freed when its transaction ends.
+    pub(super) fn bytes(&self) -> usize {
+        self.saved_bytes + self.effects.len()
     }
 
     /// The bytes of the effects that [`Uncommitted::take_change`] would take.
