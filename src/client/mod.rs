@@ -199,7 +199,7 @@ impl Client {
             if self.input.len() > self.max_reply_bytes {
                 return Err(ClientError::Garbled(format!("a reply of over {} bytes", self.max_reply_bytes)));
             }
-            if !memory::fits(Copies::Buffered, self.input.len()) {
+            if !memory::fits(Copies::Message, self.input.len()) {
                 let why = format!("the process has no memory for a reply of over {} bytes", self.input.len());
                 return Err(ClientError::Read(std::io::Error::new(std::io::ErrorKind::OutOfMemory, why)));
             }

@@ -130,7 +130,8 @@ impl<'s> Delivery<'s> {
         // This is stricter than the checks on the reply itself, as callers estimate.
         let is_never_cut = all <= memory::ALWAYS_ALLOWED && !memory::cuts_reply(all, all);
         let is_small = bytes <= memory::SMALL_BYTES && is_never_cut;
-        let fits_here = is_small || (memory::fits(For::Results(0), all) && memory::fits(Copies::Reply, all));
+        let fits_here = is_small
+            || (memory::fits(For::Request(0), Copies::Reply.of(all)) && memory::fits(Copies::Reply, all));
         let arrives = fits_here && self.fits_at_its_node(all);
         if arrives || self.is_settled { Ok(()) } else { Err(error::TAKES_TOO_MUCH) }
     }

@@ -189,7 +189,7 @@ impl Answer {
     /// Adds `entries` of a partition; false unless all fit.
     fn take<'e>(&mut self, number: u8, entries: impl Iterator<Item = (EntryId, &'e [u8])>) -> bool {
         for (id, effects) in entries {
-            if self.room == 0 || !memory::fits(Copies::Buffered, effects.len()) {
+            if self.room == 0 || !memory::fits(Copies::Message, effects.len()) {
                 return false;
             }
             self.room = self.room.saturating_sub(effects.len() + ENTRY_BYTES);

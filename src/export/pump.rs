@@ -100,7 +100,7 @@ async fn pull_from(worker: &Rc<Worker>, node: Option<NodeId>, pump: &RefCell<Pum
         let (question, asked_ns) = (pump.borrow().question(first), state.cluster.now_ns());
         let (summary, entries) = pull::ask(worker, node, feed.number, &question).await?;
         // The entries are turned into commands, which are merged, and appended to the feed.
-        if !memory::fits(Copies::Buffered, entries.len()) {
+        if !memory::fits(Copies::Message, entries.len()) {
             // The positions have not moved, so the same entries come again.
             drop((entries, turn));
             limits::check_all(state);

@@ -11,12 +11,8 @@ use super::{counted, used};
 pub(crate) enum Copies {
     /// It arrives in pieces, which are joined.
     Reply = 2,
-    /// It is put into a buffer that doubles, and the old buffer is there meanwhile.
-    Buffered = 3,
-    /// It is made, encoded, put into a buffer that grows, and decoded.
+    /// It is encoded into a buffer that doubles, and the old buffer is there meanwhile.
     Message = 4,
-    /// The replies of one node to a transaction. Other nodes send as much.
-    Share = 6,
     /// Any number of clients may ask for it at once, and none of them could wait.
     Crowd = 256,
 }
@@ -51,8 +47,6 @@ pub(crate) enum For {
     Request(usize),
     /// The same for a reply that is copied to a script or through another node.
     Relay(usize),
-    /// The same for results that are kept beside their reply.
-    Results(usize),
 }
 
 /// The most bytes that there are for this `purpose` now.
@@ -64,7 +58,6 @@ pub(crate) fn room(purpose: For) -> usize {
         For::Copied(copies) => room_for_estimate().max(SMALL_BYTES) / copies as usize,
         For::Request(held) => limit(spare(held).saturating_sub(waste()), counted()),
         For::Relay(held) => (room(For::Request(held)) / 3 * 2).max(ALWAYS_ALLOWED),
-        For::Results(held) => room(For::Request(held)) / 2,
     }
 }
 

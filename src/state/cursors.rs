@@ -2,7 +2,7 @@
 //!
 //! A cursor that held only the last rank would survive that node, but would search everything again for each page.
 
-use crate::memory::{self, For};
+use crate::memory::{self, Copies, For};
 use crate::process::uptime_ns;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
@@ -149,7 +149,7 @@ impl Cursors {
         let cursor = Cursor { index, paging, rows, last: None, ends_ms: now_ms() + paging.idle_ms };
         let mut open = self.open.lock();
         let bytes = open.bytes + cursor.bytes();
-        if bytes > memory::room(For::Results(bytes)) {
+        if !memory::fits(For::Request(bytes), Copies::Reply.of(bytes)) {
             return None;
         }
         // Ids are random, so those of other nodes and of earlier processes name nothing here.

@@ -68,7 +68,7 @@ impl HeldReplies {
         // A read can be repeated, but the reply of a pop is the only copy of its elements, so writes get more room.
         let fits_as_write =
             || command.may_change() && memory::fits(Copies::Reply, total) && fits_there(Copies::Reply, total);
-        let fits_at_both_nodes = || memory::may_copy(total) && fits_there(Copies::Share, total);
+        let fits_at_both_nodes = || memory::may_copy(total) && fits_there(Copies::Message, total);
         if is_small || fits_as_write() || fits_at_both_nodes() {
             self.bytes = total;
             return true;

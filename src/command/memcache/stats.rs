@@ -433,7 +433,7 @@ fn detail(context: &mut RequestContext, form: Form, word: Option<&[u8]>) {
         Some(b"dump") => {
             let bytes = prefixes.bytes(DETAIL_LINE_BYTES);
             let grant =
-                if memory::may_copy(bytes) { memory::Permit::of(Copies::Buffered.of(bytes)) } else { None };
+                if memory::may_copy(bytes) { memory::Permit::of(Copies::Message.of(bytes)) } else { None };
             let Some(_grant) = grant else { return form.refuse_for_memory(context.out) };
             let mut text = Vec::with_capacity(bytes);
             for (prefix, counts) in prefixes.all() {

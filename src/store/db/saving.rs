@@ -281,7 +281,7 @@ impl Saving {
         }
         // The groups of a stream are encoded in one piece, which is copied twice.
         if let ValueRef::Object(Object::Stream(stream)) = entry.value()
-            && !memory::fits(Copies::Buffered, stream.bytes_of_groups())
+            && !memory::fits(Copies::Message, stream.bytes_of_groups())
         {
             return outbox.give_up();
         }
