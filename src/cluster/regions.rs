@@ -24,6 +24,9 @@ pub(crate) const MAX_REGIONS: usize = 1024;
 pub(crate) const MAX_PREFIX_BYTES: usize = 256;
 
 const ALL: u16 = PARTITIONS as u16;
+/// The distance between the homes of consecutive databases. Nodes mostly serve runs of neighbouring partitions, so this
+/// spreads the first few over them.
+const HOME_STRIDE: u8 = 187;
 
 /// A prefix in one database whose keys lie in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,11 @@ impl Region {
     /// A region that has no keys yet.
     pub(crate) fn new(db: usize, prefix: &[u8], home: u8, is_automatic: bool) -> Region {
         Region { db, prefix: prefix.into(), home: home.into(), moved: 0, is_automatic, is_ending: false }
+    }
+
+    /// The complete region with the empty prefix. All nodes must agree on its home, in all versions.
+    pub(crate) fn whole(db: usize) -> Region {
+        Region { moved: ALL, ..Region::new(db, b"", (db as u8).wrapping_mul(HOME_STRIDE), false) }
     }
 
     pub(crate) fn home(&self) -> u8 {
@@ -155,6 +163,14 @@ impl Regions {
         }
     }
 
+    /// Adds `region`, in place of any with its prefix.
+    pub(crate) fn replace(&mut self, region: Region) {
+        match self.position(region.db, &region.prefix) {
+            Ok(at) => self.all[at] = region,
+            Err(at) => self.all.insert(at, region),
+        }
+    }
+
     /// The table without the regions that have moved no key yet, as these do not affect where keys lie.
     pub(crate) fn begun(mut self) -> Regions {
         self.all.retain(Region::has_begun);
@@ -164,34 +180,6 @@ impl Regions {
     /// The version under which `partition` has to be filed.
     pub(crate) fn stamp(&self, partition: u8) -> u64 {
         self.stamps.get(usize::from(partition)).copied().unwrap_or(0)
-    }
-
-    /// The home of `key` in database `db`, whose slot is in partition `by_slot`. The empty prefix wins over everything, as an
-    /// unsharded database is in one piece; then a hash tag; then the longest prefix.
-    pub(crate) fn home_of(
-        &self,
-        db: usize,
-        key: &[u8],
-        by_slot: u8,
-        has_tag: impl Fn() -> bool,
-    ) -> Option<u8> {
-        let all = self.of_database(db);
-        let has_moved = |region: &Region| u16::from(by_slot) < region.moved;
-        if let Some(whole) = all.first().filter(|first| first.prefix.is_empty() && has_moved(first)) {
-            return Some(whole.home());
-        }
-        let mut text = key;
-        loop {
-            // If some region is a prefix of `text`, the last region that sorts at or before `text` begins with that prefix too.
-            // So the search can go on with the part that `nearest` and `text` have in common.
-            let nearest = all[..all.partition_point(|region| *region.prefix <= *text)].last()?;
-            let common = nearest.prefix.iter().zip(text).take_while(|(one, other)| one == other).count();
-            let is_prefix = common == nearest.prefix.len();
-            if is_prefix && has_moved(nearest) {
-                return (!has_tag()).then_some(nearest.home());
-            }
-            text = &text[..common.checked_sub(is_prefix.into())?];
-        }
     }
 
     /// The region that the next step is for. One that grows comes first, as it may take in the keys of one that ends.
@@ -225,6 +213,27 @@ impl Regions {
         }
         let sources = if region.is_ending { VecSet::from([region.home()]) } else { away };
         RegionChange { before: self.clone(), after, db: region.db, sources, concerned }
+    }
+}
+
+/// The home of `key`, whose slot is in partition `by_slot`, among `all` regions of its database. The empty prefix wins over
+/// everything, as it keeps a database in one piece; then a hash tag; then the longest prefix.
+pub(crate) fn home_of(all: &[Region], key: &[u8], by_slot: u8, has_tag: impl Fn() -> bool) -> Option<u8> {
+    let has_moved = |region: &Region| u16::from(by_slot) < region.moved;
+    if let Some(whole) = all.first().filter(|first| first.prefix.is_empty() && has_moved(first)) {
+        return Some(whole.home());
+    }
+    let mut text = key;
+    loop {
+        // If some region is a prefix of `text`, the last region that sorts at or before `text` begins with that prefix too.
+        // So the search can go on with the part that `nearest` and `text` have in common.
+        let nearest = all[..all.partition_point(|region| *region.prefix <= *text)].last()?;
+        let common = nearest.prefix.iter().zip(text).take_while(|(one, other)| one == other).count();
+        let is_prefix = common == nearest.prefix.len();
+        if is_prefix && has_moved(nearest) {
+            return (!has_tag()).then_some(nearest.home());
+        }
+        text = &text[..common.checked_sub(is_prefix.into())?];
     }
 }
 

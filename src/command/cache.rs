@@ -307,7 +307,7 @@ pub(super) fn concerned<'a>(
     let before = state.config.named_caches();
     let (databases, switched) = (state.keyspace.databases(), before.unreplicated() ^ after.unreplicated());
     let wanted = Unsharded(state.config.unsharded_with(given(id::SHARDED), after)?);
-    let resharded: Vec<usize> = wanted.differences(state.keyspace.sharding().unsharded, databases).collect();
+    let resharded: Vec<usize> = wanted.differences(state.keyspace.unsharded(), databases).collect();
     let switched: Vec<usize> =
         (0..databases).filter(|db| switched & crate::state::caches::bit(*db) != 0).collect();
     let upstream = state.switch_to(&state.config.upstreams_with(after, given).ok()?);

@@ -294,8 +294,7 @@ fn on_key<'s>(
     let (mut located, stamp) =
         (located(key, context.client.request.located), context.state.keyspace.sharding_stamp());
     if !Keyspace::is_by_slot(stamp) {
-        located.partition =
-            context.state.keyspace.sharding().correct(context.client.db, key, located.partition);
+        located.partition = context.state.keyspace.correct(context.client.db, key, located.partition);
     }
     let guard = context.state.keyspace.try_enter(located.partition);
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding_stamp() == stamp) else {

@@ -19,7 +19,7 @@ use super::error::CmdError;
 use super::keys::{Keys, Located, Longs, Routed};
 use super::record::{self, Cost};
 use super::reply::run_bounded;
-use super::table::command::{Command, Cx, flag};
+use super::table::command::{Command, Cx, Databases, flag};
 use super::table::facts::Fact;
 use super::table::needs::{Needs, located, needs};
 use super::table::{self, Row};
@@ -41,9 +41,14 @@ pub(super) fn lock<'s>(
 ) -> Option<Flow> {
     let (state, command) = (context.state, row.command);
     let stamp = state.keyspace.sharding_stamp();
+    let is_by_slot = Keyspace::is_by_slot(stamp);
     match args.get(row.only_key) {
-        Some(key) if row.only_key > 0 && Keyspace::is_by_slot(stamp) => {
-            let key = located(key, first);
+        // With regions, the second database of MOVE may need another partition.
+        Some(name) if row.only_key > 0 && (is_by_slot || command.databases == Databases::None) => {
+            let mut key = located(name, first);
+            if !is_by_slot {
+                key.partition = state.keyspace.correct(context.client.db, name, key.partition);
+            }
             let Some(guard) = state.keyspace.try_enter(key.partition) else { return Some(Flow::Contended) };
             keys.hold_only(key, guard);
         }

@@ -101,7 +101,7 @@ fn read(
     let (keyspace, limits, now_ms) = (&state.keyspace, crate::engine::encoding::limits(state), unix_ms());
     let mut copies: VecMap<_, _> =
         numbers.iter().map(|at| (*at, Dbs::new(keyspace.max_databases()))).collect();
-    let mut description = Description::of_all(keyspace.sharding().unsharded);
+    let mut description = Description::of_all(keyspace.unsharded());
     let input = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
     // The file that the cluster was founded with may have been loaded so.
     let mut reader = FileReader::open(input)

@@ -313,7 +313,7 @@ impl Loader<'_> {
         let Source { cluster, is_base, .. } = self.source;
         let fix = || {
             let sharding = self.state.keyspace.sharding();
-            self.state.cluster.borrowed.note_filing(sharding.unsharded);
+            self.state.cluster.borrowed.note_filing(self.state.keyspace.unsharded());
             sharding
         };
         let is_members = || self.state.cluster.is_on() && (is_base || cluster.is_some());

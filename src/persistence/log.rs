@@ -103,7 +103,7 @@ pub(super) fn read(state: &State, is_member: bool) -> Result<(), String> {
     state.log.set_on(true);
     // The sharding may have changed with a borrowed map, while the log was off.
     if state.cluster.borrowed.has_settings() {
-        state.log.append(Item::Sharding(state.keyspace.sharding().unsharded.0));
+        state.log.append(Item::Sharding(state.keyspace.unsharded().0));
     }
     replay::resume_logging(state, &interrupted);
     if is_refiled {

@@ -154,7 +154,7 @@ impl<'a> Snapshot<'a> {
             }
         };
         let style = Style { version: with_fields, compress: state.config.flag(id::RDBCOMPRESSION) };
-        let unsharded = state.keyspace.sharding().unsharded;
+        let unsharded = state.keyspace.unsharded();
         let place = move |db, key: &[u8]| unsharded.partition_of(db, key);
         let outbox = Outbox::new(style, access_of(state), place, Arc::clone(&state.snapshots.backlog));
         let mut left_out = 0;

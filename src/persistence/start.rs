@@ -198,7 +198,7 @@ fn load_from(state: &State, newest: Newest, cluster: Option<u64>) -> Result<bool
     // The numbers of another cluster's entries mean nothing here.
     let description = description.filter(|description| description.cluster == cluster);
     let mut replay = Replay::new(state);
-    let filed_by = state.cluster.borrowed.filed_by().unwrap_or_else(|| state.keyspace.sharding().unsharded);
+    let filed_by = state.cluster.borrowed.filed_by().unwrap_or_else(|| state.keyspace.unsharded());
     replay.describe(&description.unwrap_or_else(|| Description::of_all(filed_by)))?;
     replay.finish(Some(restored::Source::Snapshot))?;
     state.withhold_pending_writes();

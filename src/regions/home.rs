@@ -1,12 +1,12 @@
 //! Chooses the partition for a new region.
 
+use super::all_regions;
 use crate::cluster::metadata::{Metadata, NodeId};
-use crate::cluster::regions::Regions;
+use crate::cluster::regions::Region;
 use crate::ordered::{ColdSort, VecMap};
 use crate::state::State;
 use crate::state::caches::bit;
 use crate::state::cluster::load::Load;
-use crate::state::keyspace::partition::Unsharded;
 use crate::state::transaction::regions::Space;
 use crate::state::transaction::{Answer, Ask};
 use crate::transaction::{Net, ask};
@@ -32,11 +32,7 @@ pub(super) async fn choose(
     let state = &*net.worker().state;
     let spaces = spaces(net, db).await;
     let map = state.cluster.map();
-    let sharding = state.keyspace.sharding();
-    let table = Regions::of(&map);
-    let unsharded = sharding.unsharded.differences(Unsharded::default(), state.keyspace.databases());
-    let homes: Vec<u8> =
-        table.iter().map(|region| region.home()).chain(unsharded.map(Unsharded::home_for)).collect();
+    let homes: Vec<u8> = all_regions(state, &map).iter().map(Region::home).collect();
     let regions_at = |node| homes.iter().filter(|home| map.primary(**home) == Some(node)).count();
     let fewest = map.serving_nodes().map(regions_at).min().unwrap_or(0);
     let rank = |(number, node): &(u8, NodeId)| {
@@ -57,7 +53,7 @@ pub(super) async fn choose(
     };
     let served = map.numbered().filter_map(|(number, assignment)| Some((number, assignment.primary()?)));
     // A region for a whole database goes where an unsharded database lies, so that no key moves if it becomes unsharded next.
-    let possible = served.filter(|(number, _)| !prefix.is_empty() || *number == Unsharded::home_for(db));
+    let possible = served.filter(|(number, _)| !prefix.is_empty() || *number == Region::whole(db).home());
     let copies = if state.caches.unreplicated() & bit(db) == 0 { usize::MAX } else { 1 };
     let added_bytes = |node| added_bytes(&map, copies, node, bytes);
     let node_without_room = |number: u8| {

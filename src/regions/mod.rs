@@ -14,7 +14,7 @@ use crate::cluster::regions::{MAX_REGIONS, Region, Regions};
 use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::cluster::AdminProposal;
-use crate::state::keyspace::partition::{PartitionSet, Unsharded};
+use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::resharding::UNSERVED;
 use crate::state::regions::{Listed, RegionRequest};
 use crate::state::transaction::regions::Usage;
@@ -65,18 +65,21 @@ pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Strin
 async fn home_for(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
-    let is_unsharded = state.keyspace.sharding().unsharded.home(db).is_some();
-    if is_unsharded && !prefix.is_empty() {
+    if state.keyspace.unsharded().contains(db) && !prefix.is_empty() {
         return Err(format!("database {db} is unsharded: all its keys lie in one partition already"));
     }
-    match Regions::of(&state.cluster.map()).get(db, prefix) {
+    match all_regions(state, &state.cluster.map()).get(db, prefix) {
         Some(region) => Ok(region.home()),
-        None if is_unsharded => Ok(Unsharded::home_for(db)),
         None => {
             let usage = measure(net, PartitionSet::ALL, db, prefix, u64::MAX).await?;
             when_served(net, || home::choose(net, (db, prefix), usage.bytes, None)).await
         }
     }
+}
+
+/// The table of `map`, with the regions that the directives make.
+fn all_regions(state: &State, map: &Metadata) -> Regions {
+    state.keyspace.unsharded().added_to(Regions::of(map), state.keyspace.databases())
 }
 
 /// Adds a manual region to `table`, or makes the existing region manual.
@@ -116,17 +119,11 @@ async fn list(net: &Net) -> Vec<Listed> {
     let state = &*net.worker().state;
     let map = state.cluster.map();
     let mut all = Vec::new();
-    let mut table = Regions::of(&map);
-    let unsharded = state.keyspace.sharding().unsharded;
-    let settled = Vec::from_iter(unsharded.differences(Unsharded::default(), state.keyspace.databases()));
-    for db in &settled {
-        table.add(Region::new(*db, b"", Unsharded::home_for(*db), false));
-    }
-    for region in table.iter() {
+    for region in all_regions(state, &map).iter() {
         let db = region.db;
-        let is_by_setting = region.prefix.is_empty() && settled.contains(&region.db);
+        let is_by_setting = region.prefix.is_empty() && state.keyspace.unsharded().contains(db);
         let home = state.keyspace.sharding().home(db).unwrap_or(region.home());
-        let is_moving = region.is_moving() && !is_by_setting;
+        let is_moving = region.is_moving();
         let made = match region.is_automatic {
             _ if is_by_setting => "by setting",
             true => "automatically",

@@ -55,7 +55,7 @@ pub(super) async fn run(net: Net) {
         let work = (region.db, region.prefix.clone(), region.is_ending);
         if last.replace(work.clone()) != Some(work) {
             // No key of an unsharded database moves.
-            let is_unsharded = state.keyspace.sharding().unsharded.home(region.db).is_some();
+            let is_unsharded = state.keyspace.unsharded().contains(region.db);
             width = if is_unsharded { PARTITIONS as u16 } else { FIRST_WIDTH };
         }
         if !flushes::hold(&net, table.revision).await {

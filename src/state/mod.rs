@@ -390,7 +390,7 @@ impl State {
         let upstreams = upstreams
             .map(|id| self.config.upstreams().and_then(checked).map_err(|why| (id, why)))
             .transpose()?;
-        let unsharded = self.keyspace.sharding().unsharded;
+        let unsharded = self.keyspace.unsharded();
         if let Some(directive) = [id::SHARDED, id::CACHE].into_iter().find(|id| change.touches(*id)) {
             let wanted = keyspace::partition::Unsharded(self.config.unsharded());
             self.set_unsharded(wanted, change.is_adopted).map_err(|why| (directive, why))?;
@@ -416,8 +416,8 @@ impl State {
             self.cluster.read_leases.allow(self.config.read_locally());
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }
-        if self.log.is_on() && self.keyspace.sharding().unsharded != unsharded {
-            self.log.append(log::item::Item::Sharding(self.keyspace.sharding().unsharded.0));
+        if self.log.is_on() && self.keyspace.unsharded() != unsharded {
+            self.log.append(log::item::Item::Sharding(self.keyspace.unsharded().0));
         }
         if crate::config::persistence::DIRECTIVES.into_iter().any(|id| change.touches(id)) {
             self.configure_log();

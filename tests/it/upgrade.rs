@@ -235,6 +235,31 @@ fn both_releases_watch_several_keys_for_each_other() {
     }
 }
 
+/// A node of each release makes a database unsharded, and one of the other spreads it again.
+#[test]
+fn both_releases_find_all_keys_when_the_sharding_changes() {
+    const KEYS: usize = 200;
+    let Some(previous) = previous() else { return };
+    let seats = [(); 2].map(|()| Seat::new());
+    let nodes = vec![seats[0].start(Path::new(BINARY), &seats[0]), seats[1].start(&previous, &seats[0])];
+    let cluster = Cluster { nodes };
+    cluster.settle(2);
+    let mut clients = [0, 1].map(|at| cluster.nodes[at].connect());
+    // Unlike that of database 0, its home depends on the rule for homes.
+    clients.iter_mut().for_each(|client| assert_eq!(pipeline(client, ["SELECT 3"]), ["+OK"]));
+    let mut count = 0;
+    for (at, sharded) in [(0, "no"), (1, "yes"), (1, "no"), (0, "yes")] {
+        assert_eq!(pipeline(&mut clients[at], [format!("CONFIG SET sharded {sharded}")]), ["+OK"]);
+        for client in &mut clients {
+            count += 1;
+            let counts = pipeline(client, (0..KEYS).map(|n| format!("INCR key{n}")));
+            assert_eq!(counts, vec![format!(":{count}"); KEYS], "{}", cluster.logs());
+        }
+        let serving = clients.each_mut().map(|client| info(client, "shoal_keys_served"));
+        assert_eq!(serving.contains(&0), sharded == "no", "{serving:?}");
+    }
+}
+
 #[test]
 fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };

@@ -36,7 +36,7 @@ fn a_step_names_all_partitions_that_keys_leave_and_reach() {
             let by_slot = random.u8(..);
             let has_tag = random.bool();
             let [from, to] = [&table, &step.after].map(|table| place(table, db, &key, by_slot, has_tag));
-            assert_eq!(table.home_of(db, &key, by_slot, || has_tag).unwrap_or(by_slot), from);
+            assert_eq!(home_of(table.of_database(db), &key, by_slot, || has_tag).unwrap_or(by_slot), from);
             if from != to {
                 moves += 1;
                 assert!(db == step.db && step.sources.contains(&from) && step.concerned.contains(&to));

@@ -206,8 +206,7 @@ pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     // That is where the cursor has led the request.
     let home = Some(cx.state.keyspace.partition_of(db, &args[1])).filter(|held| *held != number);
-    let is_unsharded =
-        cx.state.keyspace.sharding().whole(db).is_some() || cx.state.keyspace.sharding().home(db).is_some();
+    let is_unsharded = cx.state.keyspace.sharding().whole(db).is_some();
     // A scan of all slots has the keys of a region with the slots of its home.
     let is_guest = |slot| only.is_none() && !is_unsharded && partition_of_slot(slot) != number;
     let (is_covered, number) = (

@@ -21,7 +21,7 @@ impl<'a> Keys<'a> {
         self.forget_routed();
         let mut located = Located::new(key);
         if !Keyspace::is_by_slot(self.state.keyspace.sharding_stamp()) {
-            located.partition = self.state.keyspace.sharding().correct(self.db, key, located.partition);
+            located.partition = self.state.keyspace.correct(self.db, key, located.partition);
         }
         let Some(at) = self.index_of(located.partition) else { return false };
         located.held_at = at as u8;

@@ -51,13 +51,7 @@ impl<'s> Replay<'s> {
             .keyspace
             .each(|_, partition| partition.replication = Some(Box::new(Replication::new(Role::None, 0))));
         let (replayer, stats) = (Replayer::new(state), Stats::new(0, table::len()));
-        Replay {
-            state,
-            replayer,
-            stats,
-            settings: BTreeMap::new(),
-            sharding: state.keyspace.sharding().unsharded,
-        }
+        Replay { state, replayer, stats, settings: BTreeMap::new(), sharding: state.keyspace.unsharded() }
     }
 
     /// Takes what a snapshot, whose keys are loaded, says about its copies.
@@ -175,7 +169,7 @@ impl<'s> Replay<'s> {
                 had_regions |= std::mem::take(&mut partition.filing.has) != 0;
             }
         }
-        let is_changed = |db: &usize| had_regions || self.sharding.home(*db) != unsharded.home(*db);
+        let is_changed = |db: &usize| had_regions || self.sharding.contains(*db) != unsharded.contains(*db);
         let dbs =
             Vec::from_iter((0..state.keyspace.databases()).filter(|db| source.is_none() && is_changed(db)));
         state.keyspace.refile(&dbs, unsharded);

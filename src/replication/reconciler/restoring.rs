@@ -307,8 +307,8 @@ impl Reconciler {
         let is_log_behind =
             !is_from_snapshot && self.restoring.is_log_behind(map, number, replication.made_in);
         let behind_since_ns = replication.restored.and_then(|restored| restored.behind_since_ns);
-        let sharding = state.keyspace.sharding();
-        let filed_by = replication.restored.take().map_or(sharding.unsharded, |restored| restored.sharding);
+        let (unsharded, version) = (state.keyspace.unsharded(), state.keyspace.regions_version());
+        let filed_by = replication.restored.take().map_or(unsharded, |restored| restored.sharding);
         if !replication.is_whole {
             state.cluster.note_begun_empty(map.version);
             replication.begin_empty(number, now_ns);
@@ -326,14 +326,14 @@ impl Reconciler {
             prepare_outdated_copy(state, partition, &mut replication, number, now_ns);
         }
         // The sharding has changed since the file was written. With regions, keys may now belong to other partitions.
-        if filed_by != sharding.unsharded && sharding.version != 0 {
+        if filed_by != unsharded && version != 0 {
             partition.file_under(UNFILED);
             partition.write_filing(replication.effects());
             replication.commit(number);
         }
         // Without regions, only an empty database can change its sharding. So the file's keys have been deleted since.
-        if sharding.version == 0 {
-            for db in filed_by.differences(sharding.unsharded, state.keyspace.databases()) {
+        if version == 0 {
+            for db in filed_by.differences(unsharded, state.keyspace.databases()) {
                 state.lazyfree.add(Garbage::Tables(vec![std::mem::take(&mut partition.dbs[db])]));
                 replication.note_cleared(number, db);
             }

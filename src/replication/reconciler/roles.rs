@@ -403,5 +403,5 @@ fn forget_copy(replication: &mut Replication, number: u8, epoch: u64, now_ns: u6
 
 /// Marks a partition in memory that has to be compared with all other copies before it is served.
 fn unconfirmed(state: &State, behind_since_ns: Option<u64>) -> Restored {
-    Restored { source: Source::Snapshot, behind_since_ns, sharding: state.keyspace.sharding().unsharded }
+    Restored { source: Source::Snapshot, behind_since_ns, sharding: state.keyspace.unsharded() }
 }

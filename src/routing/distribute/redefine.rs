@@ -283,8 +283,7 @@ impl Redefining<'_> {
 
 /// The databases that must have no keys for a change.
 fn must_be_empty(state: &State, dbs: &Concerned) -> Vec<usize> {
-    let sharding = state.keyspace.sharding();
-    let would_move = |db: &&usize| !sharding.whole(**db).is_some_and(|whole| whole.is_complete());
+    let would_move = |db: &&usize| !state.keyspace.is_gathered(**db);
     dbs.switched
         .iter()
         .chain(&dbs.upstream.to_warm)

@@ -1,12 +1,12 @@
-//! A node's present [`Sharding`], and how it is replaced.
+//! A node's present [`Sharding`], and how it is replaced. Its regions are those of the cluster's table and of the directives.
 //!
 //! Each sharding has a *stamp*, which is odd unless all keys lie in the partitions of their slots. So a request reads one
 //! word to learn that there are no regions, and again under its locks to learn that nothing has changed.
 
 use super::partition::{Partition, Sharding, Unsharded, partition_of};
 use super::{Held, Keyspace, SLEEP_INTERVAL};
-use crate::cluster::regions::Regions;
-use crate::ordered::{CollectTree, VecMap};
+use crate::cluster::regions::{Region, Regions};
+use crate::ordered::VecMap;
 use crate::state::log::item::Item;
 use crate::state::pubsub::tracking::NOBODY;
 use crate::state::sync::read_mostly::{ReadMostly, WriteGuard};
@@ -16,7 +16,6 @@ use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use parking_lot::RwLock;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,8 +38,8 @@ pub(super) struct Present {
     /// Its stamp and its version, which need no lock.
     stamp: AtomicU64,
     version: AtomicU64,
-    /// How often the keys of each database have moved. It changes before the version does.
-    moves: RwLock<BTreeMap<usize, u64>>,
+    /// What it is made of. This changes before the version does.
+    sources: RwLock<(Regions, Unsharded)>,
 }
 
 impl Present {
@@ -69,22 +68,22 @@ impl Keyspace {
     pub(crate) fn sharding(&self) -> Sharding {
         match self.sharding_stamp() {
             0 => Sharding::default(),
-            stamp => self.local_sharding(stamp),
+            stamp => self.with_local(stamp, Sharding::clone),
         }
     }
 
     #[inline(never)]
-    fn local_sharding(&self, stamp: u64) -> Sharding {
+    fn with_local<T>(&self, stamp: u64, read: impl Fn(&Sharding) -> T) -> T {
         let local = LOCAL.try_with(|local| {
             let mut local = local.borrow_mut();
             if local.stamp != stamp {
                 *local = self.present.sharding.read().clone();
                 local.regions = local.regions.as_deref().cloned().map(Arc::new);
             }
-            local.clone()
+            read(&local)
         });
         // A thread of a program that embeds the node may read while it ends.
-        local.unwrap_or_else(|_| self.present.sharding.read().clone())
+        local.unwrap_or_else(|_| read(&self.present.sharding.read()))
     }
 
     /// The stamp of the sharding.
@@ -113,7 +112,17 @@ impl Keyspace {
 
     /// How often keys of database `db` may have changed their partitions.
     pub(crate) fn moves(&self, db: usize) -> u64 {
-        self.present.moves.read().get(&db).copied().unwrap_or(0)
+        self.present.sources.read().0.moves.get(&db).copied().unwrap_or(0)
+    }
+
+    /// The databases that have a region from the directives.
+    pub(crate) fn unsharded(&self) -> Unsharded {
+        self.present.sources.read().1
+    }
+
+    /// Whether the cluster's table has all keys of database `db` in one region, so that the directives do not affect them.
+    pub(crate) fn is_gathered(&self, db: usize) -> bool {
+        self.present.sources.read().0.get(db, b"").is_some_and(Region::is_complete)
     }
 
     /// Keeps `sharding` the present one for a caller that holds no partition, until the result is dropped. `None` if it is not.
@@ -126,15 +135,21 @@ impl Keyspace {
     pub(crate) fn partition_of(&self, db: usize, key: &[u8]) -> u8 {
         match self.sharding_stamp() {
             stamp if Keyspace::is_by_slot(stamp) => partition_of(key),
-            stamp => self.local_sharding(stamp).partition_of(db, key),
+            stamp => self.with_local(stamp, |sharding| sharding.partition_of(db, key)),
         }
+    }
+
+    /// The same for a key whose slot is known to be in partition `by_slot`.
+    #[inline(never)]
+    pub(crate) fn correct(&self, db: usize, key: &[u8], by_slot: u8) -> u8 {
+        self.with_local(self.sharding_stamp(), |sharding| sharding.correct(db, key, by_slot))
     }
 
     /// Makes these the unsharded databases, and moves no key: for a node that does not serve yet.
     pub(crate) fn begin_with(&self, unsharded: Unsharded) {
         let mut locked = self.lock_for_resharding();
-        let next = Sharding { unsharded, ..locked.sharding.clone() };
-        locked.replace(next, self.max_databases);
+        self.present.sources.write().1 = unsharded;
+        locked.renew(self.max_databases);
     }
 
     /// Moves the keys of `dbs` to the partitions in which `unsharded` looks for them, while files are loaded.
@@ -164,14 +179,19 @@ impl Locked<'_> {
         self.held.iter().any(|(_, partition)| partition.is_paused)
     }
 
-    /// Makes `next` the sharding of `databases` databases, and returns the one before.
-    fn replace(&mut self, mut next: Sharding, databases: usize) -> Sharding {
-        let is_first = next.is_default() && next.version == 0;
+    /// Makes the sharding of `databases` databases anew from its sources, and returns the one before.
+    fn renew(&mut self, databases: usize) -> Sharding {
+        let (table, unsharded) = self.present.sources.read().clone();
+        let table = unsharded.added_to(table, databases);
+        let by_database = |last: &Region| (0..=last.db).map(|db| table.of_database(db).to_vec()).collect();
+        let regions = table.iter().last().map(by_database).map(Arc::new);
+        let is_first = regions.is_none() && table.version == 0;
         let even = if is_first { 0 } else { STAMPS.fetch_add(2, Ordering::Relaxed) + 2 };
-        next.stamp = even | u64::from(!next.is_default());
+        let next = Sharding { stamp: even | u64::from(regions.is_some()), version: table.version, regions };
         let mut homes: VecMap<u8, Vec<_>> = VecMap::new();
-        next.homes(databases)
-            .for_each(|(home, db, prefix)| homes.entry(home).or_default().push((db, prefix)));
+        for region in table.iter() {
+            homes.entry(region.home()).or_default().push((region.db, &region.prefix[..]));
+        }
         for (number, partition) in &mut self.held {
             partition.be_home_of(homes.get(number).map_or(&[], Vec::as_slice));
         }
@@ -186,8 +206,8 @@ impl State {
     /// here, or the table of regions must see to them; if the change `is_agreed`, the node that made it has checked that. The
     /// caller must not hold a partition.
     pub(crate) fn set_unsharded(&self, unsharded: Unsharded, is_agreed: bool) -> Result<(), String> {
-        let (before, databases) = (self.keyspace.sharding(), self.keyspace.max_databases);
-        let dbs: Vec<usize> = unsharded.differences(before.unsharded, databases).collect();
+        let databases = self.keyspace.max_databases;
+        let dbs: Vec<usize> = unsharded.differences(self.keyspace.unsharded(), databases).collect();
         if dbs.is_empty() {
             return Ok(());
         }
@@ -195,25 +215,28 @@ impl State {
         if locked.is_scripted() {
             return Err(SCRIPT_IS_RUNNING.into());
         }
-        let (is_alone, mut next) = (!self.cluster.is_on(), Sharding { unsharded, ..locked.sharding.clone() });
+        let is_alone = !self.cluster.is_on();
         let has_keys =
             |db: &usize| locked.held.iter().any(|(_, own)| own.is_led() && !own.dbs[*db].is_empty());
-        let may_move =
-            |db: usize| if is_alone { !self.is_warming(db) } else { is_agreed || next.whole(db).is_some() };
+        let may_move = |db: usize| {
+            if is_alone { !self.is_warming(db) } else { is_agreed || self.keyspace.is_gathered(db) }
+        };
         if let Some(db) = dbs.iter().copied().filter(has_keys).find(|db| !may_move(*db)) {
             return Err(not_empty(db));
         }
         if is_alone && move_keys(&mut locked.held, &dbs, unsharded) {
             // Scans have to begin again.
-            dbs.iter().for_each(|db| *locked.present.moves.write().entry(*db).or_default() += 1);
-            next.version += 2;
+            let table = &mut locked.present.sources.write().0;
+            dbs.iter().for_each(|db| *table.moves.entry(*db).or_default() += 1);
+            table.version += 2;
         }
         if is_alone && self.log.is_on() {
             self.log.append(Item::Refile(unsharded.0));
         }
-        let before = locked.replace(next.clone(), databases);
+        locked.present.sources.write().1 = unsharded;
+        let before = locked.renew(databases);
         for (number, partition) in &mut locked.held {
-            self.release_clients((*number, partition), &dbs, &before, &next);
+            self.release_clients((*number, partition), &dbs, &before, &locked.sharding);
             self.count_memory(partition);
         }
         drop(locked);
@@ -234,16 +257,15 @@ impl State {
         }
         let locked = self.keyspace.try_lock_for_resharding();
         let Some(mut locked) = locked.filter(|locked| !locked.is_scripted()) else { return false };
-        locked.present.moves.write().clone_from(&table.moves);
-        let regions = (table.iter().len() > 0).then(|| Arc::new(table.clone()));
-        let next = Sharding { version: table.version, regions, ..locked.sharding.clone() };
-        let before = locked.replace(next.clone(), self.keyspace.max_databases);
-        let listed = before.regions.iter().chain(&next.regions).flat_map(|regions| regions.iter());
-        let dbs = Vec::from_iter(listed.map(|region| region.db).collect_tree::<BTreeSet<_>>());
+        locked.present.sources.write().0 = table.clone();
+        let databases = self.keyspace.max_databases;
+        let before = locked.renew(databases);
+        let dbs = (0..databases).filter(|db| before.has_regions(*db) || locked.sharding.has_regions(*db));
+        let dbs = Vec::from_iter(dbs);
         for (number, partition) in &mut locked.held {
             let stamp = table.stamp(*number);
             if std::mem::replace(&mut partition.filing.wanted, stamp) != stamp {
-                self.release_clients((*number, partition), &dbs, &before, &next);
+                self.release_clients((*number, partition), &dbs, &before, &locked.sharding);
             }
         }
         drop(locked);

@@ -169,12 +169,7 @@ impl State {
             return;
         }
         // What is read of other nodes is recorded by its slot, also if it belongs to a region.
-        if self
-            .keyspace
-            .sharding()
-            .homes(self.keyspace.databases())
-            .any(|(home, ..)| partitions.contains(home))
-        {
+        if self.keyspace.sharding().homes().any(|home| partitions.contains(home)) {
             partitions = PartitionSet::ALL;
         }
         for number in partitions.iter() {

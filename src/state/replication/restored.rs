@@ -54,7 +54,7 @@ pub(crate) fn describe(state: &State, held: &mut Held) -> Vec<u8> {
     debug_assert_eq!(held.len(), PARTITIONS);
     let mut out = vec![VERSION];
     number(&mut out, state.cluster.identity().map_or(0, |identity| identity.cluster));
-    number(&mut out, state.keyspace.sharding().unsharded.0);
+    number(&mut out, state.keyspace.unsharded().0);
     for (_, partition) in held {
         if let Some(replication) = &mut partition.replication {
             replication.count_unnumbered();

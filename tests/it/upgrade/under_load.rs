@@ -305,11 +305,21 @@ fn work(number: usize, seat: &Seat, rounds: &AtomicU64, stop: &AtomicBool) -> Re
 
 #[test]
 fn a_rolling_upgrade_under_load_gives_no_error() {
+    upgrade_under_load("yes");
+}
+
+#[test]
+fn a_rolling_upgrade_of_an_unsharded_database_gives_no_error() {
+    upgrade_under_load("no");
+}
+
+fn upgrade_under_load(sharded: &str) {
     let Some(previous) = previous() else { return };
     let seats = [(); 3].map(|()| Seat::new());
     let mut cluster = Cluster { nodes: seats.iter().map(|seat| seat.start(&previous, &seats[0])).collect() };
     cluster.settle(3);
     let mut client = cluster.nodes[0].connect();
+    assert_eq!(client.call(&["CONFIG", "SET", "sharded", sharded]).expect("a reply").to_string(), "+OK");
     for job in 0..JOBS {
         client.line(&format!("RPUSH queue:{} {job}", job as usize % QUEUES)).expect("a reply");
     }

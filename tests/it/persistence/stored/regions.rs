@@ -108,6 +108,62 @@ fn the_snapshot_and_the_log_of_a_member_with_regions() {
     }
 }
 
+/// The samples are those of a member of 0.4.0, and its table of regions is empty. Database 1 is unsharded in the base of its
+/// log, and database 2 from a record on. `SHOAL_PREVIOUS` names the program that writes them.
+#[test]
+fn the_snapshot_and_the_log_of_a_member_with_unsharded_databases() {
+    let [metadata, snapshot, log] =
+        ["shoal-cluster-2-unsharded.redb.gz", "shoal-1-unsharded.rdb", "log-1-unsharded"];
+    let in_database = |db: usize, command: &'static str| {
+        [format!("SELECT {db}")].into_iter().chain((0..10).map(move |i| format!("{command} key:{i}")))
+    };
+    if std::env::var_os("SHOAL_WRITE_SAMPLE").is_some() {
+        let Some(mut host) = Host::new(LOGGED) else { return };
+        host.binary = std::env::var_os("SHOAL_PREVIOUS").expect("the path of 0.4.0").into();
+        let mut client = host.start();
+        // A node becomes a member when another joins it.
+        let Some(mut other) = Host::new(&["--join", &host.place.addr.to_string()]) else { return };
+        other.binary = host.binary.clone();
+        other.start();
+        await_that(&host, || host.sees_at_rest(2));
+        other.stop();
+        let forget = format!("CLUSTER FORGET {}", other.place.addr);
+        await_that(&host, || says(&mut client, &forget) == "+OK");
+        assert_eq!(says(&mut client, "CONFIG SET sharded 'yes 1 no'"), "+OK");
+        pipeline(&mut client, (0..2).flat_map(|db| in_database(db, "INCR")));
+        assert!(says(&mut client, "BGREWRITEAOF").starts_with('+'));
+        await_rewrite(&mut client);
+        assert_eq!(says(&mut client, "CACHE SET jobs db=2 sharded=no"), "+OK");
+        pipeline(&mut client, [0, 1, 2, 2].into_iter().flat_map(|db| in_database(db, "INCR")));
+        assert_eq!(says(&mut client, "SAVE"), "+OK");
+        host.stop();
+        host.keep_log(log);
+        host.keep_file("dump.rdb", snapshot);
+        gzip("-9nc", &host.dir.join("shoal-cluster.redb"), &sample(metadata));
+    }
+    for (has_log, is_member) in [(false, true), (true, true), (false, false), (true, false)] {
+        let Some(mut host) = Host::new(if has_log { LOGGED } else { &[] }) else { return };
+        if has_log {
+            host.restore_log(log);
+        } else {
+            host.restore_file("dump.rdb", snapshot);
+        }
+        if is_member {
+            gzip("-dc", &sample(metadata), &host.dir.join("shoal-cluster.redb"));
+        }
+        let mut client = host.start();
+        await_that(&host, || says(&mut client, "DBSIZE") == ":10");
+        for db in 0..3 {
+            assert_eq!(pipeline(&mut client, in_database(db, "GET"))[1..], [r#""2""#; 10], "{}", host.log());
+        }
+        if is_member {
+            let regions = says(&mut client, "CLUSTER REGION LIST");
+            let counts = [r#""keys" :10 "#, "by setting"].map(|text| regions.matches(text).count());
+            assert_eq!(counts, [2, 2], "{regions}");
+        }
+    }
+}
+
 /// The sample has writes to the same keys before and after the item that moves them.
 #[test]
 fn the_log_of_a_lone_node_whose_sharding_has_changed() {
