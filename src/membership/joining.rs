@@ -10,11 +10,14 @@ use crate::cluster::link::LinkError;
 use crate::cluster::metadata::{Change, Member, Metadata, NodeId, Outcome, Standing};
 use crate::cluster::recovery;
 use crate::config::id;
-use crate::ordered::ColdSort;
+use crate::ordered::{ColdSort, VecMap, VecSet};
 use crate::persistence::origin;
 use crate::text::error_code::ErrorCode;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, control};
+use futures_util::StreamExt;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,8 +27,8 @@ use tokio::time::{sleep, timeout};
 const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a node that finds no cluster to join repeats the same message.
 const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause before a returning node asks the members that it reaches again.
-const LINKED_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a returning node waits for an answer before it also asks at the next address.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The result of an attempt to join.
 enum Tried {
@@ -35,6 +38,29 @@ enum Tried {
     Waits(bool),
     /// This node has asked itself.
     Itself,
+}
+
+/// The requests by which a process asks to be admitted, by the names of their receivers. They outlast a round: a silent address
+/// takes a whole timeout, and the other members may elect a leader meanwhile.
+#[derive(Default)]
+struct Requests<'a> {
+    answers: FuturesUnordered<LocalBoxFuture<'a, (String, Result<(), Failure>)>>,
+    unanswered: VecSet<String>,
+    failures: VecMap<String, Failure>,
+}
+
+impl Requests<'_> {
+    /// Waits until `receiver` has answered, or any other has admitted this process. Returns whether it is admitted.
+    async fn hear(&mut self, receiver: &String) -> bool {
+        while self.unanswered.contains(receiver)
+            && let Some((name, answer)) = self.answers.next().await
+        {
+            let Err(why) = answer else { return true };
+            self.unanswered.remove(&name);
+            self.failures.insert(name, why);
+        }
+        false
+    }
 }
 
 /// Whether joining failed because the node had asked itself.
@@ -347,35 +373,10 @@ impl Membership {
 
     /// Tells the cluster that this node runs in a new process, retrying until it succeeds.
     pub(super) async fn announce_process(self: Rc<Self>, seeds: &[String]) {
-        tokio::select! {
-            biased;
-            () = self.announce_to_all(seeds) => {}
-            () = self.announce_to_linked() => {}
-        }
-        self.state.cluster.contact.joined();
-        let cluster = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
-        tracing::info!("back in cluster {cluster:016x} as node {}", self.me.borrow().name());
-    }
-
-    /// Asks the members with which a link is open. A round of [`Membership::announce_to_all`] takes a whole timeout for each
-    /// silent address, and a leader may be elected meanwhile.
-    async fn announce_to_linked(&self) {
-        loop {
-            sleep(LINKED_RETRY_DELAY).await;
-            let (map, peers) = (self.map(), self.links.peers());
-            for other in map.members.values().filter(|other| peers.iter().any(|peer| peer.node == other.id)) {
-                if self.ask_to_join(&other.cluster_address(), Some(other.id)).await.is_ok() {
-                    return;
-                }
-            }
-        }
-    }
-
-    /// Asks all members and `seeds` in rounds, and tells the operator why none admits this process.
-    async fn announce_to_all(&self, seeds: &[String]) {
         let (contact, mut said_ns) = (&self.state.cluster.contact, self.now_ns());
-        while let Err(why) = self.tell_any_member(seeds).await {
-            let cluster = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
+        let cluster = self.state.cluster.identity().map_or(0, |identity| identity.cluster);
+        let mut requests = Requests::default();
+        while let Err(why) = self.ask_round(seeds, &mut requests, HEDGE_DELAY).await {
             let map = self.map();
             let others = map.members.keys().filter(|node| **node != self.id()).map(|node| map.name(*node));
             contact.joining(&others.collect::<Vec<_>>().join(" "), &why.to_string(), self.now_ns());
@@ -391,11 +392,23 @@ impl Membership {
             }
             sleep(Duration::from_millis(100)).await;
         }
+        contact.joined();
+        tracing::info!("back in cluster {cluster:016x} as node {}", self.me.borrow().name());
     }
 
     /// Tells the cluster once that this node runs in a new process, at an address that may be new, too. Any
     /// member passes this on to the leader. If all have moved, `seeds` may name their new addresses.
     pub(super) async fn tell_any_member(&self, seeds: &[String]) -> Result<(), Failure> {
+        self.ask_round(seeds, &mut Requests::default(), Duration::MAX).await
+    }
+
+    /// Asks the members and then the `seeds`, until one admits this process. It waits for each new request at most for `patience`.
+    async fn ask_round<'a>(
+        &'a self,
+        seeds: &[String],
+        requests: &mut Requests<'a>,
+        patience: Duration,
+    ) -> Result<(), Failure> {
         let map = self.map();
         let known = map.members.get(&self.id());
         let kept = known.filter(|known| self.listens_on(&known.host)).map(|known| known.host.clone());
@@ -405,27 +418,36 @@ impl Membership {
         let leader = self.consensus().and_then(|consensus| consensus.status().borrow().leader);
         let mut others: Vec<&Member> = map.members.values().filter(|other| other.id != self.id()).collect();
         others.cold_sort_by_key(|other| (Some(other.id) != leader, other.standing == Standing::Down));
-        let mut failures = Vec::new();
-        for other in others {
-            match self.ask_to_join(&other.cluster_address(), Some(other.id)).await {
-                Ok(()) => return Ok(()),
-                Err(why) => failures.push(format!("{}: {why}", other.name())),
+        let members = others.iter().map(|other| (other.name(), other.cluster_address(), Some(other.id)));
+        let receivers =
+            Vec::from_iter(members.chain(seeds.iter().map(|seed| (seed.clone(), seed.clone(), None))));
+        for (name, address, meant) in &receivers {
+            let is_new = requests.unanswered.insert(name.clone());
+            if is_new {
+                let (name, address, meant) = (name.clone(), address.clone(), *meant);
+                let asked = async move {
+                    let address = if meant.is_some() { address } else { self.find(&address).await?.0 };
+                    self.ask_to_join(&address, meant).await
+                };
+                requests.answers.push(Box::pin(async { (name, asked.await) }));
             }
-        }
-        for seed in seeds {
-            let asked = async { self.ask_to_join(&self.find(seed).await?.0, None).await };
-            match asked.await {
-                Ok(()) => return Ok(()),
-                Err(why) => failures.push(format!("{seed}: {why}")),
+            if timeout(if is_new { patience } else { Duration::ZERO }, requests.hear(name)).await == Ok(true)
+            {
+                return Ok(());
             }
         }
         // A leader is asked by others, too, as only they can tell whether they reach it. But there may be none.
-        let is_alone = self.links.peers().iter().all(|peer| recovery::is_expelled(&map, peer.node));
+        let is_alone = self.links.peers().iter().all(|peer| recovery::is_expelled(&map, peer.node))
+            && receivers.iter().all(|(name, ..)| requests.failures.contains_key(name));
         if let Some(known) = known.filter(|me| leader == Some(me.id) && is_alone) {
             let me = self.as_reached_by(&known.cluster_address())?;
             self.admit(me, known.incarnation).await?;
             return Ok(());
         }
+        let failures = Vec::from_iter(receivers.iter().map(|(name, ..)| match requests.failures.get(name) {
+            Some(why) => format!("{name}: {why}"),
+            None => format!("{name}: it has not answered yet"),
+        }));
         Err(if failures.is_empty() { "no leader is known".into() } else { failures.join("; ").into() })
     }
 
