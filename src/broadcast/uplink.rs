@@ -59,8 +59,9 @@ pub(crate) fn relay(state: &State, sender: &Sender, frame: &Frame) {
     }
     let (origin, mut arrivals) = (sender.peer(), Arrivals::default());
     for (number, item) in items {
-        if let Item::Release(client, steps) = item {
-            let relayed = Relayed { node: origin.node, process: origin.incarnation, number, client, steps };
+        if let Item::Release(client, steps, made_ms) = item {
+            let relayed =
+                Relayed { node: origin.node, process: origin.incarnation, number, client, steps, made_ms };
             arrivals.extend(&state.relay(relayed));
         }
     }

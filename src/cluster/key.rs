@@ -3,7 +3,8 @@
 //! Each [`Key`] is stored as a [`Setting::Directive`] with a name that no directive has. A node keeps names that it does
 //! not know, and ignores them, so a new key needs no new format. No other code writes or parses these names.
 //!
-//! Invariant: a stored name never changes, and belongs to one key only. A value with another layout needs another name.
+//! Invariant: a stored name never changes, and belongs to one key only. The value of a new key is
+//! [`Numbered`](super::numbered::Numbered), so that it can gain fields under the same name.
 
 use super::metadata::{Agreed, Metadata, NodeId, Setting};
 use serde::de::DeserializeOwned;

@@ -22,6 +22,7 @@ pub mod link;
 pub(crate) mod logged;
 pub mod metadata;
 pub(crate) mod node_loss;
+pub(crate) mod numbered;
 pub mod plan;
 pub mod probation;
 pub(crate) mod recovery;

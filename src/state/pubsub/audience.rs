@@ -250,13 +250,14 @@ impl State {
     pub(crate) fn release(&self, client: u64, steps: Vec<ReleasedRequest>, targets: &Targets) -> Arrivals {
         self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
         let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
-        let (parcel, uplink) = (Parcel::new(Item::Release(client, steps)), &self.audience.uplink);
+        let uplink = &self.audience.uplink;
         if !self.uses_uplink() && !targets.contains(uplink) {
+            let parcel = Parcel::new(Item::Release(client, steps, 0));
             return self.pass_on(&parcel, targets, ends_holds, self.cluster.me());
         }
         let mut arrivals = Arrivals::default();
         uplink.open();
-        arrivals.add(uplink, uplink.push(parcel, Waits::default()));
+        arrivals.add(uplink, uplink.tell(Item::Release(client, steps, crate::state::unix_ms())));
         arrivals
     }
 
@@ -302,6 +303,7 @@ impl State {
         let parcel = Parcel::new(Item::Release(
             0,
             vec![ReleasedRequest { messages: vec![message], ..ReleasedRequest::default() }],
+            0,
         ));
         for node in self.audience.neighbours.read().iter().filter(|node| chosen(node.outbox.node)) {
             node.outbox.push(Arc::clone(&parcel), Waits::default());

@@ -271,7 +271,7 @@ impl Neighbour {
             Item::MarkedDown => state.close_subscribers(),
             Item::Repeat => state.repeat_to(self),
             Item::Notice(notice) => state.deliver_notice(&notice),
-            Item::Release(client, steps) => state.deliver_steps(
+            Item::Release(client, steps, _) => state.deliver_steps(
                 Publisher { node, client, generation: self.outbox.generation_of(None) },
                 &steps,
             ),

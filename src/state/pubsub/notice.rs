@@ -3,6 +3,7 @@
 use super::Kind;
 use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
+use crate::cluster::numbered::Numbered;
 use crate::memory::Aside;
 use crate::state::replication::recent::EntryId;
 use parking_lot::Mutex;
@@ -113,6 +114,9 @@ pub(crate) struct Relayed {
     pub(crate) number: u64,
     pub(crate) client: u64,
     pub(crate) steps: Vec<ReleasedRequest>,
+    /// The Unix time at which it entered the uplink; 0 if it has passed a node of 0.4.0. This travels in [`Fields`].
+    #[serde(skip)]
+    pub(crate) made_ms: i64,
 }
 
 /// A change of a key, for caching clients.
@@ -149,7 +153,8 @@ pub(crate) enum Item {
     Echo(u64),
     Notice(Notice),
     /// A connection of the sender has got the replies to these requests. Their notices have arrived, and are due in this order.
-    Release(u64, Vec<ReleasedRequest>),
+    /// In an uplink, the last field is [`Relayed::made_ms`].
+    Release(u64, Vec<ReleasedRequest>, #[serde(skip)] i64),
     /// A key has changed that was read for the receiver's clients.
     Changed(Change),
     /// One command has changed keys with the receiver's prefixes.
@@ -168,19 +173,45 @@ pub(crate) enum Item {
     GatewayGone(NodeId),
 }
 
-/// Encodes numbered `items`. The databases of their changes follow the last one.
+/// What a frame of items has besides their positional encoding.
+#[derive(prost::Message)]
+struct Fields {
+    /// [`Relayed::made_ms`] of each release, whether relayed or not.
+    #[prost(int64, repeated, tag = "1")]
+    made_ms: Vec<i64>,
+}
+
+/// Encodes numbered `items`. The databases of their changes follow the last one, and then their [`Fields`].
 pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {
     let changes = items.iter().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_ref(change),
         Item::Broadcast(changes) => changes,
         _ => &[],
     });
-    crate::state::transaction::encode(&(items, Vec::from_iter(changes.map(|change| change.db))))
+    let made_ms = items.iter().filter_map(|(_, item)| match item {
+        Item::Release(.., made_ms) => Some(*made_ms),
+        Item::Relayed(relayed) => Some(relayed.made_ms),
+        _ => None,
+    });
+    // Most frames have only releases that have passed no uplink, and need no list of zeros.
+    let has_any = made_ms.clone().any(|made_ms| made_ms != 0);
+    let fields = Fields { made_ms: if has_any { made_ms.collect() } else { Vec::new() } };
+    let dbs = Vec::from_iter(changes.map(|change| change.db));
+    crate::state::transaction::encode(&(items, dbs, Numbered(fields)))
 }
 
 /// The inverse of [`encode_items`].
 pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
-    let (mut items, dbs): (Vec<(u64, Item)>, Vec<Option<usize>>) = postcard::from_bytes(bytes)?;
+    let (mut items, dbs, Numbered(fields)): (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>) =
+        postcard::from_bytes(bytes)?;
+    let times = items.iter_mut().filter_map(|(_, item)| match item {
+        Item::Release(.., made_ms) => Some(made_ms),
+        Item::Relayed(relayed) => Some(&mut relayed.made_ms),
+        _ => None,
+    });
+    for (time, made_ms) in times.zip(fields.made_ms) {
+        *time = made_ms;
+    }
     let changes = items.iter_mut().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_mut(change),
         Item::Broadcast(changes) => changes,
@@ -228,7 +259,7 @@ impl Item {
                 all.iter().map(|name| of_name(name)).sum()
             }
             Item::Notice(notice) => size_of_val(&*notice.keys) + bytes_of(&notice.messages),
-            Item::Release(_, steps) => steps.iter().map(of_step).sum(),
+            Item::Release(_, steps, _) => steps.iter().map(of_step).sum(),
             Item::Relayed(relayed) => relayed.steps.iter().map(of_step).sum(),
             Item::Changed(change) => change.key.len(),
             Item::Broadcast(changes) => changes.iter().map(|change| of_name(&change.key)).sum(),
@@ -271,8 +302,25 @@ mod tests {
     #[test]
     fn the_database_of_a_change_follows_the_items() {
         let bytes = encode_items(&[(7, &Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) }))]);
-        assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2]);
+        assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2, 0]);
         let items = decode_items(&bytes).unwrap();
         assert!(matches!(&items[..], [(7, Item::Changed(change))] if change.db == Some(2)));
+    }
+
+    #[test]
+    fn the_time_of_a_release_follows_what_0_4_0_writes_and_reads() {
+        let relayed = Relayed { node: 1, process: 2, number: 3, client: 4, steps: Vec::new(), made_ms: 61 };
+        let items = [Item::Release(5, Vec::new(), 60), Item::Replaced, Item::Relayed(Box::new(relayed))];
+        let bytes = encode_items(&Vec::from_iter((7..).zip(&items)));
+        let (positional, fields) = bytes.split_at(15);
+        assert_eq!(positional, [3, 7, 8, 5, 0, 8, 11, 9, 15, 1, 2, 3, 4, 0, 0]);
+        assert_eq!(fields, [4, 0x0a, 2, 60, 61]);
+        for (bytes, times) in [(&bytes[..], (60, 61)), (positional, (0, 0))] {
+            let items = decode_items(bytes).unwrap();
+            let [(7, Item::Release(5, _, made_ms)), _, (9, Item::Relayed(relayed))] = &items[..] else {
+                panic!("{items:?}")
+            };
+            assert_eq!((*made_ms, relayed.made_ms), times);
+        }
     }
 }
