@@ -2,8 +2,6 @@
 //! others (`state/cluster/awaited.rs`).
 
 use super::Announcer;
-use crate::cluster::gateways::is_gateway;
-use crate::cluster::metadata::NodeId;
 use crate::memory;
 use crate::process::until_due;
 use crate::state::State;
@@ -30,6 +28,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if !cluster.is_on() {
             continue;
         }
+        cluster.awaited.forget_absent(&cluster.local_map(), cluster.now_ns());
         let own = cluster.awaited.own();
         if own != told {
             changed_at = Instant::now();
@@ -38,20 +37,16 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             || cluster.is_gateway() && changed_at.elapsed() > IDLE_TIME && !cluster.awaited.has_open();
         if own != told || (told_at.elapsed() >= REPEAT_INTERVAL && !is_idle()) {
             announcer.tell(&worker, kind::AWAITED, &own);
-            cluster.awaited.learn(cluster.me(), own.clone());
+            cluster.awaited.learn(own.clone());
             (told, told_at) = (own, Instant::now());
         }
     }
 }
 
-/// Takes in what `node` has sent.
-pub(crate) fn learn(state: &State, node: NodeId, payload: &[u8]) {
+/// Takes in what another node has sent.
+pub(crate) fn learn(state: &State, payload: &[u8]) {
     if let Ok(windows) = postcard::from_bytes(payload) {
-        if is_gateway(node) {
-            state.cluster.awaited.learn_of_gateway(windows, state.cluster.now_ns());
-        } else {
-            state.cluster.awaited.learn(node, windows);
-        }
+        state.cluster.awaited.learn(windows);
         if memory::is_beyond_budget(0) {
             drop_long_records(state);
         }

@@ -192,7 +192,6 @@ impl Membership {
                 cluster.gateways.tell_news(self.now_ns());
             }
             cluster.gateways.forget_silent(self.now_ns());
-            cluster.awaited.forget_silent_gateways(self.now_ns());
             if cluster.gateways.count(self.now_ns()) == 0 {
                 self.encoded.take();
             } else {

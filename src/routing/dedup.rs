@@ -6,8 +6,9 @@ use crate::engine::client::Client;
 use crate::engine::context::Flow;
 use crate::engine::place::is_misrouted;
 use crate::state::State;
-use crate::state::cluster::awaited::Status;
-use crate::state::replication::completions::{Began, Found};
+use crate::state::cluster::awaited::{Status, belongs_to};
+use crate::state::cluster::gateways::FORGET_NS;
+use crate::state::replication::completions::Found;
 use shoal_protocol::resp::Output;
 
 /// What a retry carries, so that the record of an earlier attempt can be found.
@@ -44,13 +45,20 @@ pub(crate) fn recall(
     }
     let Some(replication) = &mut partition.replication else { return Ok(None) };
     // Read under the partition's lock, so that the status is at least as new as the one by which records were dropped.
-    let status = state.cluster.senders().status(attempt.request);
-    if status == Status::Done {
+    if state.cluster.senders().status(attempt.request) == Status::Done {
         return Err(Forgotten);
     }
-    let version = if status == Status::Awaited { again.first_known } else { None };
-    let began = Began { version, age_ns: u64::from(again.age_ms) * 1_000_000 };
-    match replication.completions.find(attempt, began, state.cluster.now_ns()) {
+    // A process that has been replaced does not know that its records are kept only for a time.
+    let is_named = || {
+        state
+            .cluster
+            .local_map()
+            .members
+            .values()
+            .any(|member| belongs_to(attempt.request, member.incarnation))
+    };
+    let is_kept = u64::from(again.age_ms) * 1_000_000 <= FORGET_NS / 2 || is_named();
+    match replication.completions.find(attempt, again.first_known.filter(|_| is_kept)) {
         // The answer depends on a log entry that cannot be synced here. Only a node that takes over can confirm it.
         Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
             match obstacle_to_writes(state, [again.partition].into_iter().collect()) {

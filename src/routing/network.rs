@@ -4,7 +4,7 @@ use crate::cluster::link::{CallError, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::memory;
 use crate::state::State;
-use crate::state::transaction::{Answer, Ask, Question, encode};
+use crate::state::transaction::{Answer, Ask, End, Question, encode};
 use crate::transaction::replies::{repeatable_results, reply_bytes};
 use crate::transaction::{Net, Network, Task, participant};
 use crate::transport::data::{is_down, kind, link, link_soon, open_link};
@@ -88,7 +88,11 @@ impl Network for Links {
             return ask_for_next(&self.0, node, encode(&ask));
         }
         Box::pin(async move {
-            let Some(sender) = link(&self.0, node).await else { return Answer::Elsewhere };
+            // A node that was polled refuses the vote only while it knows this process. So no request for a vote may go by a
+            // link that is opened after another node has voted, and may have polled.
+            let is_vote = matches!(&ask, Ask::Step(step) if matches!(step.end, End::Vote(_)));
+            let sender = if is_vote { open_link(&self.0, node) } else { link(&self.0, node).await };
+            let Some(sender) = sender else { return Answer::Elsewhere };
             let payload = encode(&ask);
             let is_periodic = matches!(ask, Ask::Renew(_));
             drop(ask);

@@ -25,8 +25,7 @@ pub(super) struct Run {
     /// The version of the map before the first attempt that may have run.
     pub(super) version: u64,
     /// The time from which the members may have dropped its record, by a clock that also runs while the machine is
-    /// suspended. Only a gateway has such a limit: members keep records for as long as a member waits, but assume that
-    /// a silent gateway is dead.
+    /// suspended. Only a process that the map may not name has such a limit: a gateway, or a member that is starting.
     pub(super) kept_until_ns: u64,
     /// Whether the attempt goes to a replica: see `nearby.rs`.
     pub(super) reads_copy: bool,
@@ -83,11 +82,11 @@ impl Numbers {
         let mut kept_until_ns = u64::MAX;
         if part.is_recorded || is_followed {
             let cluster = &self.worker.state.cluster;
-            if cluster.is_gateway() {
+            if cluster.is_gateway() || cluster.is_learning() {
                 kept_until_ns = cluster.now_ns() + FORGET_NS / 2;
             }
             let begin = || cluster.awaited.begin(self.worker.index, self.count);
-            attempt.request = self.ticket.get_or_insert_with(begin).number(nth, false);
+            attempt.request = self.ticket.get_or_insert_with(begin).number(nth);
         }
         Run { attempt, began, version, kept_until_ns, reads_copy: false }
     }

@@ -14,6 +14,7 @@ use crate::routing::header::RequestHeader;
 use crate::routing::network;
 use crate::routing::peer::{Peer, bundled, host, large};
 use crate::state::State;
+use crate::state::cluster::awaited::Linked;
 use crate::state::cluster::busy;
 use crate::state::pubsub::neighbour::Opener;
 use crate::state::transaction::{Ask, encode};
@@ -62,11 +63,13 @@ pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
     let node = link.peer().node;
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
-    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier };
+    let linked = Rc::new(worker.state.cluster.awaited.link(link.peer().incarnation));
+    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier, linked: Rc::clone(&linked) };
     spawn_local(async move {
         let end = link.run_with(receiver).await;
         tracing::debug!("a link with node {node:016x} has ended: {end}");
         peer.borrow_mut().leave();
+        drop(linked);
     });
 }
 
@@ -76,6 +79,7 @@ struct Receiver {
     node: NodeId,
     peer: Rc<RefCell<Peer>>,
     applier: Rc<Applier>,
+    linked: Rc<Linked>,
 }
 
 impl Handler for Receiver {
@@ -91,7 +95,7 @@ impl Handler for Receiver {
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::DEMAND => gathering::learn(&self.worker.state, &frame.payload),
-            kind::AWAITED => awaited::learn(&self.worker.state, self.node, &frame.payload),
+            kind::AWAITED => awaited::learn(&self.worker.state, &frame.payload),
             kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
             kind::UPLINK => uplink::relay(&self.worker.state, sender, &frame),
             kind::SURVEY => {
@@ -104,7 +108,8 @@ impl Handler for Receiver {
             kind::HINT => sender.as_chatter(|| keep(&self.worker.state, self.node, sender, &frame)),
             // These must not queue behind requests that wait for what they may release.
             kind::TWO_PHASE => {
-                self.worker.tasks.spawn(take_part(Rc::clone(&self.worker), sender.clone(), frame));
+                let linked = Rc::clone(&self.linked);
+                self.worker.tasks.spawn(take_part(Rc::clone(&self.worker), sender.clone(), frame, linked));
             }
             kind::GUEST => {
                 spawn_local(host(Rc::clone(&self.peer), sender.clone(), frame));
@@ -164,8 +169,8 @@ fn keep(state: &State, node: NodeId, sender: &Sender, frame: &Frame) {
     }
 }
 
-/// Handles a message of a distributed transaction.
-async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame) {
+/// Handles a message of a distributed transaction, which may outlast its link.
+async fn take_part(worker: Rc<Worker>, sender: Sender, frame: Frame, _linked: Rc<Linked>) {
     match postcard::from_bytes(&frame.payload) {
         Ok(ask) => {
             let is_periodic = matches!(ask, Ask::Renew(_));

@@ -232,7 +232,7 @@ impl Attempt {
         let net = Rc::clone(&origin.net);
         let cluster = &net.worker().state.cluster;
         let ticket = cluster.awaited.begin(net.worker().index, 1);
-        let number = ticket.number(0, false);
+        let number = ticket.number(0);
         cluster.coordinated.begin(number);
         let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, Way::Locking);
         attempt.messages = Messages::new(&net.worker().state);

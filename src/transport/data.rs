@@ -259,6 +259,8 @@ pub(crate) async fn accept_shared(worker: Rc<Worker>, mut connection: Connection
         Some(connecting) if state.cluster.me() < node => Some(connecting.lock().await),
         _ => None,
     };
+    // The peer may send as soon as it has the answer.
+    let _linked = state.cluster.awaited.link(connection.peer.incarnation);
     let accepting = async {
         connection.wire.adopt()?;
         connection.wire.write_u8(1).await?;

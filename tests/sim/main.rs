@@ -23,6 +23,7 @@ mod hints;
 mod history;
 mod hot;
 mod kernel;
+mod late;
 mod leaving;
 mod links;
 mod lists;

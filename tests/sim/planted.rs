@@ -41,8 +41,8 @@ pub enum Fault {
     RunsTwice,
     /// As `RunsTwice`, but only for flushes, so that no other request gives it away.
     FlushesTwice,
-    /// Only the latest records are kept, and the age that a request had when it was sent again decides whether it may run.
-    TrustsTheClock,
+    /// A partition drops records without a trace while a retry is on its way.
+    DropsAwaitedRecords,
     /// Hint holders stand in for a replica that lacks the first entry of the epoch.
     StandsInBeforeTheEpoch,
     /// Hint holders stand in for an in-sync replica that lacks a part of its full sync.
@@ -115,7 +115,7 @@ const FAULTS: [(Fault, &[&str]); 35] = [
     (Fault::WithholdsHints, &["no order explains"]),
     (Fault::RunsTwice, &["no order explains"]),
     (Fault::FlushesTwice, &["no order explains"]),
-    (Fault::TrustsTheClock, &["no order explains"]),
+    (Fault::DropsAwaitedRecords, &["no order explains"]),
     (Fault::StandsInBeforeTheEpoch, &["no order explains"]),
     (Fault::StandsInDuringFullSync, &["no order explains"]),
     (Fault::RelabelsEntries, &["no order explains"]),
@@ -138,14 +138,13 @@ const FAULTS: [(Fault, &[&str]); 35] = [
     (Fault::MissesFlushes, &["copies differ", "no order explains"]),
 ];
 
-/// Has a busy partition drop its records while a retry is held up, so that the age that it states is too low.
-pub fn turn_records_over(w: &mut World, at: usize, partition: u8, held_ns: u64) {
-    if w.errs(Fault::TrustsTheClock, 100) {
-        let state = &w.nodes[at].state;
-        let since_ns = state.cluster.now_ns().saturating_sub(held_ns * 9 / 10);
-        if let Some(own) = &mut state.keyspace.enter(partition).replication {
-            own.completions.restart(since_ns);
-        }
+/// Has a partition drop its records while a retry is held up, and claim that it has them all.
+pub fn turn_records_over(w: &mut World, at: usize, partition: u8) {
+    if w.errs(Fault::DropsAwaitedRecords, 100)
+        && let Some(own) = &mut w.nodes[at].state.keyspace.enter(partition).replication
+    {
+        own.completions.restart(0);
+        own.completions.count_from(0);
     }
 }
 
@@ -153,8 +152,6 @@ pub fn turn_records_over(w: &mut World, at: usize, partition: u8, held_ns: u64) 
 pub fn misread_header(w: &World, name: &[u8], header: &mut RequestHeader) {
     match w.setting.planted {
         Some(Fault::RunsLate) => header.known = u64::MAX,
-        // No node has reported such a number, so only its age tells whether a record may be gone.
-        Some(Fault::TrustsTheClock) if header.attempt.request != 0 => header.attempt.request ^= 0x5555 << 48,
         Some(Fault::RunsTwice) => header.attempt = Attempt::default(),
         Some(Fault::FlushesTwice) if name.starts_with(b"FLUSH") => header.attempt = Attempt::default(),
         Some(Fault::ForgetsServedPops) if name.starts_with(b"BL") => header.attempt = Attempt::default(),
@@ -326,7 +323,7 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
-        Fault::RunsTwice | Fault::TrustsTheClock => losing_answers(Setting { clients: 8, ..usual }),
+        Fault::RunsTwice | Fault::DropsAwaitedRecords => losing_answers(Setting { clients: 8, ..usual }),
         // These need one of the stories, and a cluster that suits it.
         Fault::StandsInBeforeTheEpoch
         | Fault::HurriesHintHolders

@@ -2,7 +2,7 @@
 //! changes them for planted bugs.
 
 use crate::network::ConnId;
-use crate::planted::{self, Fault};
+use crate::planted;
 use crate::ways::Way;
 use crate::world::World;
 use crate::{ambushes, checks, faults, links};
@@ -169,12 +169,10 @@ fn request_arrives(
 
 /// Delays the retry of a `client` while its `partition` goes on.
 fn hold_retry(w: &mut World, at: usize, conn: ConnId, partition: u8, client: u64) {
-    if w.setting.planted != Some(Fault::TrustsTheClock) {
-        faults::crowd_records(w, at, partition);
-    }
+    faults::crowd_records(w, at, partition);
     let held_ns = w.between_ms(100, 2500);
     w.on_node(at, held_ns, move |w| {
-        planted::turn_records_over(w, at, partition, held_ns);
+        planted::turn_records_over(w, at, partition);
         let held = w.nodes[at].process.links.tap(conn).and_then(|tap| tap.held.remove(&client));
         let mut frames = Vec::new();
         for Held { frame, sent } in held.into_iter().flatten() {

@@ -1,24 +1,26 @@
-//! Which forwarded requests their nodes still wait for. A partition keeps the record of a request for that long
-//! (`state/replication/completions.rs`).
+//! Which requests and transactions their nodes still wait for. What another node keeps for one lasts that long: its record
+//! (`state/replication/completions.rs`), and the mark that a late message of it must do nothing (`state/transaction/queue.rs`).
 //!
 //! A process numbers its requests upwards from its incarnation, which is random, so a number also tells whose it is. Each
 //! worker has a *lane* of that range to itself, and a [`Window`] that says which of its numbers are done. A node tells all
-//! members its windows (`broadcast/awaited.rs`).
+//! members its windows (`broadcast/awaited.rs`). These reports do not go along with later requests, because replicas and idle
+//! partitions need them too.
 //!
-//! These reports do not go along with later requests, because replicas and idle partitions need them too.
+//! A message can only arrive by a link, which knows its peer's process. So a node knows a process while the map names it, while it
+//! has a [link](Linked) with it, and for [`FORGET_NS`] more, in which it may open another.
 //!
-//! Invariant: a number that is done stays done, also in what another node knows, until that forgets a silent gateway.
+//! Invariant: a number that is done stays done at every node, until no message of its process is on its way there.
 
 use super::gateways::FORGET_NS;
-use crate::cluster::metadata::{Member, Metadata, NodeId};
+use crate::cluster::metadata::Metadata;
 use crate::ordered::VecMap;
 use crate::state::sync::event_count::EventCount;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 /// The length of a process's range: enough for a million requests a second, for seventeen years.
 const RANGE: u64 = 1 << 50;
@@ -49,7 +51,7 @@ impl Window {
     }
 }
 
-/// The windows of all lanes of a process.
+/// The windows of all lanes of a process; none until it has told them.
 type Windows = Arc<[Window]>;
 
 /// How far the `windows` of a process have come. Later ones are greater.
@@ -59,20 +61,19 @@ fn progress(windows: &[Window]) -> (u64, Reverse<usize>) {
 }
 
 /// What the windows of the process whose numbers begin at `start` say of `number`; `None` if it is out of their range.
-fn status_in(start: u64, windows: Option<&Windows>, number: u64) -> Option<Status> {
+fn status_in(start: u64, windows: &[Window], number: u64) -> Option<Status> {
     let offset = Some(number.wrapping_sub(start)).filter(|offset| *offset < RANGE)?;
-    let Some(windows) = windows else { return Some(Status::Awaited) };
+    if windows.is_empty() {
+        return Some(Status::Awaited);
+    }
     let bits = lane_bits(windows.len());
     Some(windows.get((offset >> bits) as usize)?.status(offset & ((1 << bits) - 1)))
 }
 
-/// The windows of gateways, and when they came, by their first numbers. There may be hundreds, so a clone shares them all.
-type OfGateways = Arc<VecMap<u64, (Windows, u64)>>;
-
 /// What is known of the sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Status {
-    /// It is no process of a member or a known gateway, or does not number its requests this way.
+    /// Its process is forgotten, or has yet to be heard of. No link with it is open.
     Foreign,
     /// It may send the request again.
     Awaited,
@@ -94,11 +95,32 @@ struct Lane {
 pub struct Awaited {
     incarnation: AtomicU64,
     lanes: Vec<Mutex<Lane>>,
-    /// The latest windows of each node, with the process that they belong to.
-    told: Mutex<VecMap<NodeId, (u64, Windows)>>,
-    gateways: Mutex<OfGateways>,
+    known: Mutex<Known>,
     /// Grows when the members should be told without delay.
     pub(crate) urgent: EventCount,
+}
+
+/// The processes that this node knows, by their first numbers.
+#[derive(Default)]
+struct Known {
+    senders: Senders,
+    links: VecMap<u64, Weak<()>>,
+    /// Since when those have had no link that the map does not name.
+    absent_since_ns: VecMap<u64, u64>,
+}
+
+impl Known {
+    fn add(&mut self, incarnation: u64) {
+        if !self.senders.0.contains_key(&start_of(incarnation)) {
+            Arc::make_mut(&mut self.senders.0).insert(start_of(incarnation), Windows::default());
+        }
+    }
+}
+
+/// Keeps a process known. It must be held until all messages of a link are handled.
+#[must_use]
+pub(crate) struct Linked {
+    _count: Arc<()>,
 }
 
 /// Numbers for some requests, which are awaited until the ticket is [ended](Awaited::end).
@@ -111,10 +133,10 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The number of its `nth` request. That of one which may block is odd, which `Completions::add` relies on.
-    pub(crate) fn number(&self, nth: usize, may_block: bool) -> u64 {
+    /// The number of its `nth` request. It is even, as odd ones have another meaning in old logs (`Completions::add`).
+    pub(crate) fn number(&self, nth: usize) -> u64 {
         debug_assert!(nth < self.count, "the ticket has no number for this request");
-        self.first.wrapping_add(2 * nth as u64) | u64::from(may_block)
+        self.first.wrapping_add(2 * nth as u64)
     }
 }
 
@@ -187,35 +209,38 @@ impl Awaited {
         (self.incarnation.load(Ordering::Acquire), self.lanes.iter().map(window).collect())
     }
 
-    /// Takes in what [`Awaited::own`] has returned at `node`, unless later windows have overtaken it.
-    pub(crate) fn learn(&self, node: NodeId, (incarnation, windows): (u64, Vec<Window>)) {
-        let mut told = self.told.lock();
-        if told
-            .get(&node)
-            .is_none_or(|(process, known)| *process != incarnation || progress(known) < progress(&windows))
-        {
-            told.insert(node, (incarnation, windows.into()));
+    /// Takes in what [`Awaited::own`] has returned at any node, unless later windows have overtaken it.
+    pub(crate) fn learn(&self, (incarnation, windows): (u64, Vec<Window>)) {
+        let all = &mut self.known.lock().senders.0;
+        let start = start_of(incarnation);
+        if all.get(&start).is_none_or(|known| known.is_empty() || progress(known) < progress(&windows)) {
+            Arc::make_mut(all).insert(start, windows.into());
         }
     }
 
-    /// [`Awaited::learn`] for a gateway. No map tells when it has gone, so its silence does.
-    pub(crate) fn learn_of_gateway(&self, (incarnation, windows): (u64, Vec<Window>), now_ns: u64) {
-        let mut all = self.gateways.lock();
-        let new = || (Windows::from([]), now_ns);
-        let (known, told_ns) = Arc::make_mut(&mut all).entry(start_of(incarnation)).or_insert_with(new);
-        if known.is_empty() || progress(known) < progress(&windows) {
-            *known = windows.into();
-        }
-        *told_ns = now_ns;
+    /// Notes a link with the process that has this `incarnation`.
+    pub(crate) fn link(&self, incarnation: u64) -> Linked {
+        let mut known = self.known.lock();
+        known.add(incarnation);
+        known.absent_since_ns.remove(&start_of(incarnation));
+        let links = known.links.entry(start_of(incarnation)).or_default();
+        let count = links.upgrade().unwrap_or_default();
+        *links = Arc::downgrade(&count);
+        Linked { _count: count }
     }
 
-    /// Makes the requests of gateways foreign that have told nothing for long.
-    pub(crate) fn forget_silent_gateways(&self, now_ns: u64) {
-        let is_recent = |(_, told_ns): &(Windows, u64)| now_ns.saturating_sub(*told_ns) < FORGET_NS;
-        let mut all = self.gateways.lock();
-        if !all.values().all(is_recent) {
-            Arc::make_mut(&mut all).retain(|_, told| is_recent(told));
+    /// Forgets the processes that have had no link for long, and that `map` does not name. Call this regularly.
+    pub(crate) fn forget_absent(&self, map: &Metadata, now_ns: u64) {
+        let Known { senders: Senders(all), links, absent_since_ns } = &mut *self.known.lock();
+        links.retain(|_, links| links.strong_count() > 0);
+        let is_named = |start: u64| map.members.values().any(|member| start_of(member.incarnation) == start);
+        let absent = all.keys().filter(|start| !links.contains_key(start) && !is_named(**start));
+        *absent_since_ns =
+            absent.map(|start| (*start, absent_since_ns.get(start).copied().unwrap_or(now_ns))).collect();
+        for (start, _) in absent_since_ns.iter().filter(|(_, since_ns)| **since_ns + FORGET_NS <= now_ns) {
+            Arc::make_mut(all).remove(start);
         }
+        absent_since_ns.retain(|start, _| all.contains_key(start));
     }
 
     /// Whether any request of this process is awaited.
@@ -223,41 +248,28 @@ impl Awaited {
         self.lanes.iter().any(|lane| !lane.lock().window.open.is_empty())
     }
 
-    /// What is known of gateways, and of the processes that `map` names.
+    /// What is known of all processes, among them those that `map` names.
     pub(crate) fn senders(&self, map: &Metadata) -> Senders {
-        let mut told = self.told.lock();
-        told.retain(|node, _| map.members.contains_key(node));
-        let sender = |member: &Member| {
-            let own = told.get(&member.id).filter(|(incarnation, _)| *incarnation == member.incarnation);
-            (start_of(member.incarnation), own.map(|(_, windows)| Arc::clone(windows)))
-        };
-        Senders {
-            members: map.members.values().map(sender).collect(),
-            gateways: self.gateways.lock().clone(),
-        }
+        let mut known = self.known.lock();
+        map.members.values().for_each(|member| known.add(member.incarnation));
+        known.senders.clone()
     }
 }
 
-/// What a node knows of the senders of requests.
+/// The windows of the known processes, by their first numbers. There may be hundreds of gateways, so a clone shares them all.
 #[derive(Clone, Default)]
-pub(crate) struct Senders {
-    /// The first number of each member's process, and its windows if it has told any.
-    members: Vec<(u64, Option<Windows>)>,
-    gateways: OfGateways,
-}
+pub(crate) struct Senders(Arc<VecMap<u64, Windows>>);
 
 impl Senders {
     /// What is known of request `number`.
     pub(crate) fn status(&self, number: u64) -> Status {
-        let of_members =
-            self.members.iter().filter_map(|(start, windows)| status_in(*start, windows.as_ref(), number));
-        // Only the ranges that begin just below the number can have it. That of a gateway never wraps around.
-        let (starts, told) = (self.gateways.keys().as_slice(), self.gateways.values().as_slice());
-        let below = (0..starts.partition_point(|start| *start <= number)).rev();
-        let near = below.take_while(|at| number - starts[*at] < RANGE);
-        let of_gateways = near.filter_map(|at| status_in(starts[at], Some(&told[at].0), number));
+        // Only the ranges that begin just below the number can have it. The last ones may wrap around.
+        let (starts, windows) = (self.0.keys().as_slice(), self.0.values().as_slice());
+        let above = starts.partition_point(|start| *start <= number);
+        let below = (0..above).rev().chain((above..starts.len()).rev());
+        let near = below.take_while(|at| number.wrapping_sub(starts[*at]) < RANGE);
         // Two ranges may overlap, though hardly the parts of them that are used.
-        of_members.chain(of_gateways).max().unwrap_or(Status::Foreign)
+        near.filter_map(|at| status_in(starts[at], &windows[at], number)).max().unwrap_or(Status::Foreign)
     }
 }
 
@@ -266,6 +278,24 @@ pub(crate) mod tests {
     use super::*;
     use crate::cluster::metadata::Change;
     use crate::cluster::metadata::tests::member;
+
+    /// Far longer than anything is kept by the clock, in ns.
+    pub(crate) const YEAR_NS: u64 = 365 * 86_400 * 1_000_000_000;
+
+    /// A process with two workers that no map names.
+    pub(crate) fn gateway(incarnation: u64) -> Awaited {
+        let gateway = Awaited::new(2);
+        gateway.set_incarnation(incarnation);
+        gateway
+    }
+
+    /// What a `member` knows once it has looked for absent processes at `now_ns`, and a year before.
+    pub(crate) fn known_at(member: &Awaited, now_ns: u64) -> Senders {
+        let map = Metadata::default();
+        member.forget_absent(&map, now_ns - YEAR_NS);
+        member.forget_absent(&map, now_ns);
+        member.senders(&map)
+    }
 
     /// A node with three workers that is the only member of its cluster.
     pub(crate) struct Sender {
@@ -283,7 +313,7 @@ pub(crate) mod tests {
 
         /// What members know once it has told them.
         pub(crate) fn told(&self) -> Senders {
-            self.awaited.learn(1, self.awaited.own());
+            self.awaited.learn(self.awaited.own());
             self.awaited.senders(&self.map)
         }
     }
@@ -292,36 +322,60 @@ pub(crate) mod tests {
     fn a_number_is_awaited_until_its_ticket_has_ended_and_that_is_told() {
         let sender = Sender::new();
         let tickets = [(0, 1), (0, 3), (2, 2)].map(|(worker, count)| sender.awaited.begin(worker, count));
-        let numbers = [(0, 0, true), (1, 0, false), (1, 2, true), (2, 1, false)]
-            .map(|(ticket, nth, may_block): (usize, _, _)| tickets[ticket].number(nth, may_block));
+        let numbers =
+            [(0, 0), (1, 0), (1, 2), (2, 1)].map(|(ticket, nth): (usize, _)| tickets[ticket].number(nth));
         let all = |senders: &Senders| numbers.map(|number| senders.status(number));
         assert_eq!(all(&sender.awaited.senders(&sender.map)), [Status::Awaited; 4]);
         let before = sender.told();
         sender.awaited.end(&tickets[1], 0);
         assert_eq!(all(&before), [Status::Awaited; 4]);
         assert_eq!(all(&sender.told()), [Status::Awaited, Status::Done, Status::Done, Status::Awaited]);
-        assert_eq!(before.status(sender.awaited.begin(1, 1).number(0, false)), Status::Awaited);
+        assert_eq!(before.status(sender.awaited.begin(1, 1).number(0)), Status::Awaited);
         for foreign in [numbers[0] + 2 * MAX_LEAD, numbers[0] + RANGE, u64::MAX / 3] {
             assert_eq!(sender.told().status(foreign), Status::Foreign);
         }
     }
 
     #[test]
-    fn the_requests_of_many_gateways_are_told_apart_until_these_fall_silent() {
+    fn the_requests_of_many_gateways_are_told_apart_until_these_are_forgotten() {
         let (member, map) = (Awaited::new(1), Metadata::default());
-        let numbers = Vec::from_iter((1..=200).map(|nth| {
-            // Neighbours overlap.
-            let gateway = Awaited::new(2);
-            gateway.set_incarnation(nth * (RANGE / 3));
+        // Neighbours overlap, and the last one wraps around.
+        let incarnations = (1..=200).map(|nth| nth * (RANGE / 3)).chain([u64::MAX - RANGE / 4]);
+        let numbers = Vec::from_iter(incarnations.map(|incarnation| {
+            let gateway = gateway(incarnation);
             let [done, open] = [0, 1].map(|worker| gateway.begin(worker, 1));
             gateway.end(&done, 0);
-            member.learn_of_gateway(gateway.own(), 0);
-            [done, open].map(|ticket| ticket.number(0, false))
+            member.learn(gateway.own());
+            [done, open].map(|ticket| ticket.number(0))
         }));
         for (now_ns, statuses) in [(0, [Status::Done, Status::Awaited]), (FORGET_NS, [Status::Foreign; 2])] {
-            member.forget_silent_gateways(now_ns);
+            member.forget_absent(&map, now_ns);
             let senders = member.senders(&map);
             assert!(numbers.iter().all(|two| two.map(|number| senders.status(number)) == statuses));
+        }
+    }
+
+    #[test]
+    fn a_process_is_known_while_any_link_with_it_is_open_however_long_it_is_silent() {
+        let (member, number) = (Awaited::new(1), gateway(1 << 60).begin(0, 1).number(0));
+        let status = |years| known_at(&member, years * YEAR_NS).status(number);
+        assert_eq!(status(1), Status::Foreign);
+        let [first, second] = [(); 2].map(|()| member.link(1 << 60));
+        drop(first);
+        assert_eq!(status(2), Status::Awaited);
+        drop(second);
+        assert_eq!(status(3), Status::Foreign);
+        let known = member.known.lock();
+        assert!(known.senders.0.is_empty() && known.links.is_empty() && known.absent_since_ns.is_empty());
+    }
+
+    #[test]
+    fn each_link_begins_the_time_anew_after_which_a_process_is_forgotten() {
+        let (member, map) = (Awaited::new(1), Metadata::default());
+        for now_ns in [0, FORGET_NS, 2 * FORGET_NS] {
+            drop(member.link(1 << 60));
+            member.forget_absent(&map, now_ns);
+            assert_eq!(member.senders(&map).status(1 << 60), Status::Awaited);
         }
     }
 

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const QUESTION: u8 = 0x33;
 /// A gateway counts as running for so long after a sign of life, in ns.
 const PRESENT_NS: u64 = 5_000_000_000;
-/// After so long a silence it is forgotten, and so are the results that were kept for it, in ns.
+/// How long the results of a process that no map names are kept after its last link, in ns. Nothing else tells a dead one from one
+/// that will return. It is a lease: the process relies on them for half as long, so no delay of a message matters.
 pub(crate) const FORGET_NS: u64 = 60_000_000_000;
 
 /// What a member asks a gateway. Add variants only at the end.

@@ -9,10 +9,9 @@
 //! until the client's node has said that it no longer waits (`state/cluster/awaited.rs`). So no clock decides whether a
 //! request may run.
 //!
-//! No such report comes for *foreign* records: those of processes that have ended.
-//! They are kept for some seconds, and a retry states the age of its request.
-//!
-//! Requests that may block have odd numbers, and all others even ones.
+//! No such report comes for *foreign* records: those of a process that has ended, or that a replica has yet to hear of. They are
+//! kept for [`FORGET_NS`], unless there are many. The greatest number that is dropped is kept for as long again, and then while
+//! its process is known. A retry comes by a link, which makes it known.
 //!
 //! A new replica may lack older records, so it notes the version of the map from which it has them all. A retry names the
 //! version under which it was first sent. Together, these tell whether a missing record proves that the request did not run.
@@ -20,19 +19,14 @@
 use super::effect::{self, first_completion};
 use super::quotes::Quoted;
 use crate::state::cluster::awaited::{Senders, Status};
+use crate::state::cluster::gateways::FORGET_NS;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
 /// Records are tidied once they take twice the bytes that the last tidying kept, plus this many.
 const SLACK_BYTES: usize = 4 << 10;
-/// How long foreign records are kept at least, in ns, unless there are many.
-const FOREIGN_NS: u64 = 10_000_000_000;
 /// How many bytes of the latest foreign records are kept at least.
 pub const FOREIGN_BYTES: usize = 256 << 10;
-/// How long after a retry of a foreign request its first attempt may still arrive, in ns.
-const LATE_NS: u64 = 60_000_000_000;
-/// Added to the age of a request, which is rounded, in ns.
-const MARGIN_NS: u64 = 10_000_000;
 /// The request number of the pseudo-records by which a catch-up says which records may be missing. An answer of 8 bytes
 /// is [`Completions::complete_since`]. One of 9 bytes is a number from [`Completions::dropped`] and a padding byte.
 const COMPLETE_SINCE_RECORD: u64 = 0;
@@ -47,15 +41,6 @@ pub struct Attempt {
     /// Whether later requests of its pipeline follow it. It is then recorded even if it changes nothing, because a
     /// retry would run after them.
     pub(crate) is_followed: bool,
-}
-
-/// When a request was first sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Began {
-    /// The version of the sender's map at that time; `None` if the request is foreign.
-    pub(crate) version: Option<u64>,
-    /// How long ago, in ns.
-    pub(crate) age_ns: u64,
 }
 
 /// What is known of a request that is sent again.
@@ -73,12 +58,6 @@ pub enum Found {
 /// ever use the same range.
 fn range_of(request: u64) -> u64 {
     request >> 32
-}
-
-/// Whether the request with this number is of a command that may block.
-#[inline]
-fn may_block(request: u64) -> bool {
-    request & 1 == 1
 }
 
 /// Records, encoded as effects in one buffer. That is cheap to append to, which matters because each change writes a
@@ -142,15 +121,11 @@ pub struct Completions {
     /// Two generations of foreign records: from before `rotated_ns`, and since then. A rotation drops the older one.
     foreign: [Records; 2],
     rotated_ns: u64,
-    /// Foreign records from before this time may have been dropped. Indexed by [`may_block`]: blocking
-    /// requests can be much older, so they have a time of their own.
-    foreign_since_ns: [u64; 2],
-    /// For each [range](range_of) of requests, the greatest number whose record was dropped as foreign, and when. A new
-    /// process counts as foreign until this node's map names it. If it retries after that, a missing record must not be
-    /// taken as proof that the request did not run.
-    dropped: BTreeMap<u64, (u64, u64)>,
-    /// The latest attempt of each request that was sent again, and when it came.
-    repeated: HashMap<u64, (u8, u64)>,
+    /// For each [range](range_of) of requests, the greatest number whose record was dropped as foreign, and whether that was
+    /// by `rotated_ns`. If its process retries after all, a missing record is no proof that the request did not run.
+    dropped: BTreeMap<u64, (u64, bool)>,
+    /// The latest attempt of each request that was sent again.
+    repeated: HashMap<u64, u8>,
     /// The senders' reports when `repeated` was last pruned. A late attempt of a request that was removed from it is
     /// recognized by these.
     settled: Option<Senders>,
@@ -166,13 +141,13 @@ impl Completions {
                     && let Ok(number) = number.try_into() =>
             {
                 let number = u64::from_le_bytes(number);
-                self.dropped.insert(range_of(number), (number, self.rotated_ns));
+                self.dropped.insert(range_of(number), (number, false));
             }
             Some(version) if request == COMPLETE_SINCE_RECORD => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
             }
-            // Logs of 0.1.0 record an empty answer for a request that has created a consumer and is still blocked.
-            Some([]) if may_block(request) => {}
+            // Logs of 0.1.0 record an empty answer for a request that has created a consumer and is still blocked. Its number is odd.
+            Some([]) if request & 1 == 1 => {}
             _ => self.records.push(request, answer),
         }
     }
@@ -191,11 +166,11 @@ impl Completions {
 
     /// Removes all records, as the copy they belong to is replaced.
     pub fn restart(&mut self, now_ns: u64) {
-        *self = Completions { rotated_ns: now_ns, foreign_since_ns: [now_ns; 2], ..Completions::default() };
+        *self = Completions { rotated_ns: now_ns, ..Completions::default() };
     }
 
     /// Notes that the copy gets all entries that are written under the map of `version`, and from then on.
-    pub(crate) fn count_from(&mut self, version: u64) {
+    pub fn count_from(&mut self, version: u64) {
         self.complete_since.get_or_insert(version);
     }
 
@@ -224,6 +199,7 @@ impl Completions {
     pub(crate) fn is_empty(&self) -> bool {
         self.repeated.is_empty()
             && self.quoted.is_empty()
+            && self.dropped.is_empty()
             && self.foreign.iter().chain([&self.records]).all(|records| records.bytes.is_empty())
     }
 
@@ -235,7 +211,7 @@ impl Completions {
 
     /// Drops the records that nobody waits for. `senders` must be no older than at the last call.
     pub(crate) fn tidy(&mut self, senders: &Senders, now_ns: u64) {
-        let Completions { records, foreign: [older, newer], foreign_since_ns, .. } = self;
+        let Completions { records, foreign: [older, newer], .. } = self;
         records.retain(|request, answer| match senders.status(request) {
             Status::Foreign => {
                 newer.push(request, answer);
@@ -252,17 +228,17 @@ impl Completions {
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
         // Rotate the generations of foreign records. One whose sender has become known meanwhile is kept as usual.
-        if now_ns.saturating_sub(self.rotated_ns) >= FOREIGN_NS || newer.bytes.len() >= FOREIGN_BYTES {
-            self.dropped.retain(|_, (number, at_ns)| {
-                now_ns.saturating_sub(*at_ns) < LATE_NS || senders.status(*number) != Status::Foreign
+        let is_due = now_ns.saturating_sub(self.rotated_ns) >= FORGET_NS;
+        if is_due || newer.bytes.len() >= FOREIGN_BYTES {
+            self.dropped.retain(|_, (number, is_old)| {
+                !(std::mem::replace(is_old, true) && is_due && senders.status(*number) == Status::Foreign)
             });
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
                     Status::Foreign => {
-                        foreign_since_ns[usize::from(may_block(request))] = self.rotated_ns;
                         let latest = self.dropped.entry(range_of(request)).or_default();
-                        *latest = (request.max(latest.0), now_ns);
+                        *latest = (request.max(latest.0), true);
                     }
                     Status::Done => {}
                 }
@@ -273,45 +249,35 @@ impl Completions {
         self.kept_bytes = records.bytes.len() + self.quoted_bytes;
         crate::memory::aside(|| records.bytes.shrink_to(4 * (records.bytes.len() + SLACK_BYTES)));
         if !self.repeated.is_empty() {
-            self.repeated.retain(|request, (_, at_ns)| match senders.status(*request) {
-                Status::Foreign => now_ns.saturating_sub(*at_ns) < LATE_NS,
-                status => status == Status::Awaited,
-            });
+            // No earlier attempt of a foreign request can arrive, as its links have ended.
+            self.repeated.retain(|request, _| senders.status(*request) == Status::Awaited);
             self.repeated.shrink_to_fit();
             self.settled = Some(senders.clone());
         }
     }
 
     /// Marks all earlier attempts of the same request as [late](Completions::is_late), so that they never run.
-    pub(crate) fn reject_earlier_attempts(&mut self, attempt: Attempt, now_ns: u64) {
-        let (latest, arrived_ns) = self.repeated.entry(attempt.request).or_default();
+    pub(crate) fn reject_earlier_attempts(&mut self, attempt: Attempt) {
+        let latest = self.repeated.entry(attempt.request).or_default();
         *latest = attempt.before.max(*latest);
-        *arrived_ns = now_ns;
     }
 
-    /// Looks for the record of a request that `began` earlier. From now on, its earlier attempts are
-    /// [late](Completions::is_late).
-    pub(crate) fn find(&mut self, attempt: Attempt, began: Began, now_ns: u64) -> Found {
-        self.reject_earlier_attempts(attempt, now_ns);
+    /// Looks for the record of a request that was first sent under the map of `version`; `None` if its record may be
+    /// forgotten without a trace. From now on, its earlier attempts are [late](Completions::is_late).
+    pub(crate) fn find(&mut self, attempt: Attempt, version: Option<u64>) -> Found {
+        self.reject_earlier_attempts(attempt);
         if let Some(answer) = self.quoted.get(&attempt.request) {
             return Found::Answer(answer.join());
         }
         let [older, newer] = &mut self.foreign;
         let found =
             [&mut self.records, newer, older].into_iter().find_map(|records| records.find(attempt.request));
-        // Clocks may differ in speed by a tenth, as for leases.
-        let sent_ns = now_ns.saturating_sub(began.age_ns + began.age_ns / 8 + MARGIN_NS);
         // A missing record proves that the request did not run only if this copy would still have its record.
-        let is_complete = match began.version {
-            Some(version) => {
-                self.complete_since.is_some_and(|since| since <= version)
-                    && self
-                        .dropped
-                        .get(&range_of(attempt.request))
-                        .is_none_or(|(greatest, _)| attempt.request > *greatest)
-            }
-            None => sent_ns >= self.foreign_since_ns[usize::from(may_block(attempt.request))],
-        };
+        let is_complete = version.zip(self.complete_since).is_some_and(|(version, since)| since <= version)
+            && self
+                .dropped
+                .get(&range_of(attempt.request))
+                .is_none_or(|(greatest, _)| attempt.request > *greatest);
         found.unwrap_or(if is_complete { Found::Nothing } else { Found::Unknown })
     }
 
@@ -327,8 +293,7 @@ impl Completions {
         if attempt.request == 0 {
             return false;
         }
-        let is_overtaken =
-            self.repeated.get(&attempt.request).is_some_and(|(latest, _)| *latest > attempt.before);
+        let is_overtaken = self.repeated.get(&attempt.request).is_some_and(|latest| *latest > attempt.before);
         is_overtaken
             || self.settled.as_ref().is_some_and(|senders| senders.status(attempt.request) == Status::Done)
     }

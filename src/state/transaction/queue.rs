@@ -4,7 +4,8 @@
 //! only after seconds. A transaction keeps its age when it is tried again, so in the end it passes all others.
 //!
 //! The end of a transaction may arrive before its request for locks, if the request came over a link whose
-//! worker was busy. So a transaction that ended without releasing anything is remembered for a while.
+//! worker was busy. So a transaction that ended without releasing anything is remembered, until the window of its
+//! coordinator refuses it instead, or no link is left by which the request could come (`state/cluster/awaited.rs`).
 //!
 //! A transaction takes the queue's mutex only if it has to wait, or if another waits in one of its partitions.
 //!
@@ -12,6 +13,7 @@
 
 use super::{Locks, TransactionId};
 use crate::cluster::metadata::PARTITIONS;
+use crate::state::cluster::awaited::{Senders, Status};
 use crate::state::sync::event_count::EventCount;
 use crossbeam::utils::CachePadded;
 use hashbrown::HashSet;
@@ -19,12 +21,10 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// How long an ended transaction is remembered at least, in ns.
-const REMEMBERED_NS: u64 = 30_000_000_000;
 /// Cancellations are sharded by transaction number. The count is prime, as all those numbers are even.
 const SHARDS: u64 = 61;
 
-/// The transactions that wait for locks, and those that were cancelled recently.
+/// The transactions that wait for locks, and those that were cancelled.
 pub(crate) struct Queue {
     /// The waiting transactions, the oldest first.
     entries: Mutex<Vec<Arc<Entry>>>,
@@ -43,14 +43,12 @@ struct Entry {
     changes: EventCount,
 }
 
-/// Cancelled transactions, in two generations so that old ones can be dropped at once.
+/// The cancelled transactions of one shard.
 #[derive(Default)]
 struct Cancelled {
-    /// The transactions that were cancelled since `since_ns`.
-    new: HashSet<TransactionId>,
-    /// The generation before `new`.
-    old: HashSet<TransactionId>,
-    since_ns: u64,
+    ids: HashSet<TransactionId>,
+    /// The windows by which `ids` was last tidied.
+    settled: Senders,
     /// How many transactions of this shard are in the queue, where a cancellation has to wake them.
     queued: usize,
 }
@@ -110,13 +108,9 @@ impl Queue {
     }
 
     /// Cancels `id`: from now on it neither waits nor locks anything.
-    pub(crate) fn cancel(&self, id: TransactionId, now_ns: u64) {
+    pub(crate) fn cancel(&self, id: TransactionId) {
         let mut cancelled = self.shard(id).lock();
-        if now_ns.saturating_sub(cancelled.since_ns) > REMEMBERED_NS {
-            cancelled.old = std::mem::take(&mut cancelled.new);
-            cancelled.since_ns = now_ns;
-        }
-        cancelled.new.insert(id);
+        cancelled.ids.insert(id);
         if cancelled.queued == 0 {
             return;
         }
@@ -128,16 +122,25 @@ impl Queue {
 
     /// Forgets that `id` was cancelled. All its requests for locks must have arrived, and the locks been released.
     pub(crate) fn forget(&self, id: TransactionId) {
-        let mut cancelled = self.shard(id).lock();
-        if !cancelled.new.remove(&id) {
-            cancelled.old.remove(&id);
+        self.shard(id).lock().ids.remove(&id);
+    }
+
+    /// Forgets the cancelled transactions that no coordinator awaits. `senders` must be no older than at its last call.
+    pub(crate) fn tidy(&self, senders: impl Fn() -> Senders) {
+        for mut cancelled in self.cancelled.iter().map(|shard| shard.lock()) {
+            if !cancelled.ids.is_empty() {
+                let Cancelled { ids, settled, .. } = &mut *cancelled;
+                *settled = senders();
+                ids.retain(|id| settled.status(id.number) == Status::Awaited);
+                ids.shrink_to_fit();
+            }
         }
     }
 
-    /// Whether `id` was cancelled recently.
+    /// Whether `id` was cancelled, or is known to have ended.
     pub(crate) fn is_cancelled(&self, id: TransactionId) -> bool {
         let cancelled = self.shard(id).lock();
-        cancelled.new.contains(&id) || cancelled.old.contains(&id)
+        cancelled.ids.contains(&id) || cancelled.settled.status(id.number) == Status::Done
     }
 
     fn shard(&self, id: TransactionId) -> &Mutex<Cancelled> {
@@ -191,6 +194,8 @@ impl Drop for Waiting<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::cluster::awaited::Awaited;
+    use crate::state::cluster::awaited::tests::{YEAR_NS, gateway, known_at};
     use crate::state::sync::worker::run_beside;
     use crate::state::transaction::Use;
 
@@ -217,24 +222,31 @@ mod tests {
             changes(&two) > before[0] && changes(&three) == before[1],
             "only those are called whose turn it is"
         );
-        queue.cancel(three.entry.id, 0);
+        queue.cancel(three.entry.id);
         assert!(queue.is_cancelled(three.entry.id) && changes(&three) > before[1]);
         assert!(!queue.is_cancelled(two.entry.id));
     }
 
-    /// A transaction's request for locks may arrive after its end, and must then lock nothing.
     #[test]
-    fn cancelled_transactions_are_remembered_for_a_while() {
-        let queue = Queue::default();
-        let [lost, released, later] = [1, 2, 3].map(|nth| TransactionId { node: 1, number: nth * SHARDS });
-        queue.cancel(lost, REMEMBERED_NS);
-        queue.cancel(released, REMEMBERED_NS);
+    fn a_request_for_locks_that_arrives_years_after_its_transaction_has_ended_is_refused() {
+        let (queue, member, coordinator) = (Queue::default(), Awaited::new(1), gateway(1 << 60));
+        let tickets = [(); 4].map(|()| coordinator.begin(0, 1));
+        let ids = tickets.each_ref().map(|ticket| TransactionId { node: 1, number: ticket.number(0) });
+        let [ended, unreported, released, _running] = ids;
+        let after = |years| {
+            queue.tidy(|| known_at(&member, years * YEAR_NS));
+            let kept: usize = queue.cancelled.iter().map(|shard| shard.lock().ids.len()).sum();
+            (ids.map(|id| queue.is_cancelled(id)), kept)
+        };
+        let link = member.link(1 << 60);
+        [ended, unreported, released].into_iter().for_each(|id| queue.cancel(id));
         queue.forget(released);
-        assert!(queue.is_cancelled(lost) && !queue.is_cancelled(released));
-        queue.cancel(later, 2 * REMEMBERED_NS + 1);
-        assert!(queue.is_cancelled(lost));
-        queue.cancel(later, 4 * REMEMBERED_NS);
-        assert!(queue.is_cancelled(later) && !queue.is_cancelled(lost));
+        assert_eq!(after(1), ([true, true, false, false], 2));
+        coordinator.end(&tickets[0], 0);
+        member.learn(coordinator.own());
+        assert_eq!(after(2), ([true, true, false, false], 1));
+        drop(link);
+        assert_eq!(after(3).1, 0, "the coordinator is gone");
     }
 
     #[test]
@@ -247,7 +259,7 @@ mod tests {
         run_beside((queue.entries.lock(), queue.shard(waiting.entry.id).lock()), 1, || {
             let id = TransactionId { node: 1, number: 4 };
             assert!(!queue.has_older(5, &whole(2)) && !queue.is_cancelled(id));
-            queue.cancel(id, 0);
+            queue.cancel(id);
             queue.forget(id);
         });
     }

@@ -42,7 +42,6 @@ pub(super) async fn poll(
     place: Option<Place>,
     gives_up: bool,
 ) -> Answer {
-    let cluster = &net.worker().state.cluster;
     let mut response = Response::new(net);
     let mut statuses = Vec::new();
     if let Some(place) = place {
@@ -65,7 +64,7 @@ pub(super) async fn poll(
         if let (Status::Aborted, Some(replication)) = (&status, &mut partition.replication) {
             // The transaction's step may still be on its way, and must not vote after this answer.
             let attempt = Attempt { request: id.number, before: 1, is_followed: false };
-            replication.completions.reject_earlier_attempts(attempt, cluster.now_ns());
+            replication.completions.reject_earlier_attempts(attempt);
         }
         statuses.push((number, status));
     }
@@ -335,7 +334,7 @@ pub(crate) async fn release(net: &Net, id: TransactionId, partitions: PartitionS
     let mut response = Response::new(net);
     // The release may overtake the step that it is for, which must then lock nothing.
     if !partitions.is_empty() {
-        cluster.reserving.cancel(id, cluster.now_ns());
+        cluster.reserving.cancel(id);
     }
     let mut had_all_claims = true;
     for (_, mut partition) in enter(net, partitions).await {
@@ -356,7 +355,7 @@ pub(super) async fn abort(net: &Net, id: TransactionId, partitions: PartitionSet
     // This need not wait for the disk: if a power cut restores the vote, a poll finds the transaction aborted again.
     response.syncs = false;
     let mut answer = Answer::Done;
-    cluster.reserving.cancel(id, cluster.now_ns());
+    cluster.reserving.cancel(id);
     let mut had_all_claims = true;
     for (number, mut partition) in enter(net, partitions).await {
         had_all_claims &= partition.claim(id).is_some();

@@ -7,6 +7,7 @@ use crate::cluster::gateways::is_gateway;
 use crate::engine::place::rounds::{Changes, DELAY};
 use crate::process::until_due_at;
 use crate::state::State;
+use crate::state::cluster::awaited;
 use crate::state::cluster::gateways::{Presence, Question};
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::search::Owner;
@@ -78,6 +79,8 @@ pub(crate) async fn keep(net: Net) {
         if !net.worker().state.cluster.is_on() {
             continue;
         }
+        let cluster = &net.worker().state.cluster;
+        cluster.reserving.tidy(|| cluster.senders());
         net.worker().state.regions.update_tallies();
         let (transactions, is_misfiled) = sweep(net.worker());
         let version = net.worker().state.keyspace.regions_version();
@@ -176,8 +179,11 @@ async fn ask_coordinator(net: &Net, id: TransactionId) -> Coordinator {
         match cluster.gateways.presence(id.node, cluster.now_ns(), state.started.elapsed().as_nanos() as u64)
         {
             Presence::Linked => {}
-            Presence::Away => return Coordinator::Down,
-            Presence::Forgotten => return Coordinator::Done,
+            // Its poll for the results may still be on its way, by a link for data.
+            Presence::Forgotten if cluster.senders().status(id.number) != awaited::Status::Awaited => {
+                return Coordinator::Done;
+            }
+            Presence::Away | Presence::Forgotten => return Coordinator::Down,
         }
         let asked = cluster.gateways.ask(id.node, &Question::IsRunning(id.number));
         let answer = within(net, cluster.stretched(GATEWAY_TIMEOUT), asked).await;

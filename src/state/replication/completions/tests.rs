@@ -1,8 +1,9 @@
 use super::*;
-use crate::state::cluster::awaited::tests::Sender;
+use crate::state::cluster::awaited::Awaited;
+use crate::state::cluster::awaited::tests::{Sender, YEAR_NS, gateway, known_at};
 
 const SECOND: u64 = 1_000_000_000;
-const UNDER_7: Began = Began { version: Some(7), age_ns: 0 };
+const UNDER_7: Option<u64> = Some(7);
 
 fn attempt(request: u64, before: u8) -> Attempt {
     Attempt { request, before, is_followed: false }
@@ -20,15 +21,15 @@ fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
     let mut completions = in_sync();
     let long = vec![b'x'; 1 << 20];
     let late = sender.awaited.begin(0, 2);
-    completions.add(late.number(0, false), Some(&long));
+    completions.add(late.number(0), Some(&long));
     for second in 0..1000 {
         let ticket = sender.awaited.begin(0, 100);
-        (0..100).for_each(|nth| completions.add(ticket.number(nth, false), Some(b"+OK\r\n")));
+        (0..100).for_each(|nth| completions.add(ticket.number(nth), Some(b"+OK\r\n")));
         sender.awaited.end(&ticket, 0);
         completions.tidy(&sender.told(), second * SECOND);
     }
     assert!(completions.records.bytes.len() < long.len() + 20, "the others are gone");
-    let mut find = |nth| completions.find(attempt(late.number(nth, false), 1), UNDER_7, 1000 * SECOND);
+    let mut find = |nth| completions.find(attempt(late.number(nth), 1), UNDER_7);
     assert_eq!((find(0), find(1)), (Found::Answer(long), Found::Nothing));
     sender.awaited.end(&late, 0);
     completions.tidy(&sender.told(), 1000 * SECOND);
@@ -39,8 +40,8 @@ fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
 fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_again() {
     let ticket = Sender::new().awaited.begin(0, 2);
     let mut completions = in_sync();
-    completions.add(ticket.number(0, false), Some(b"+OK\r\n"));
-    for now_ns in [FOREIGN_NS, 2 * FOREIGN_NS] {
+    completions.add(ticket.number(0), Some(b"+OK\r\n"));
+    for now_ns in [FORGET_NS, 2 * FORGET_NS] {
         completions.tidy(&Senders::default(), now_ns);
     }
     let (mut effects, mut copy) = (Vec::new(), Completions::default());
@@ -51,12 +52,10 @@ fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_a
         rest = &rest[len..];
     }
     for mut completions in [completions, copy] {
-        // A retry that was delayed on its way seems young.
-        let mut find =
-            |request| completions.find(attempt(request, 1), Began { age_ns: 0, ..UNDER_7 }, 21 * SECOND);
-        assert_eq!(find(ticket.number(0, false)), Found::Unknown);
-        assert_eq!(find(ticket.number(1, false)), Found::Nothing);
-        assert_eq!(find(!ticket.number(0, true)), Found::Nothing, "another process");
+        let mut find = |request| completions.find(attempt(request, 1), UNDER_7);
+        assert_eq!(find(ticket.number(0)), Found::Unknown);
+        assert_eq!(find(ticket.number(1)), Found::Nothing);
+        assert_eq!(find(!ticket.number(0)), Found::Nothing, "another process");
     }
 }
 
@@ -65,15 +64,15 @@ fn an_attempt_that_was_overtaken_never_runs() {
     let sender = Sender::new();
     let mut completions = in_sync();
     let ticket = sender.awaited.begin(0, 1);
-    let request = ticket.number(0, false);
+    let request = ticket.number(0);
     assert!(!completions.is_late(attempt(request, 0)));
-    assert_eq!(completions.find(attempt(request, 2), UNDER_7, 0), Found::Nothing);
-    assert_eq!(completions.find(attempt(request, 1), UNDER_7, 0), Found::Nothing);
+    assert_eq!(completions.find(attempt(request, 2), UNDER_7), Found::Nothing);
+    assert_eq!(completions.find(attempt(request, 1), UNDER_7), Found::Nothing);
     assert_eq!([0, 1, 2].map(|before| completions.is_late(attempt(request, before))), [true, true, false]);
     sender.awaited.end(&ticket, 0);
     completions.tidy(&sender.told(), 0);
     assert!(completions.repeated.is_empty() && completions.is_late(attempt(request, 0)));
-    assert!(!completions.is_late(attempt(sender.awaited.begin(0, 1).number(0, false), 0)));
+    assert!(!completions.is_late(attempt(sender.awaited.begin(0, 1).number(0), 0)));
 }
 
 #[test]
@@ -84,35 +83,53 @@ fn a_full_sync_brings_the_records_and_a_copy_without_them_claims_nothing() {
     primary.add(8, Some(b":1\r\n"));
     primary.write_all(&mut effects);
     replica.restart(SECOND);
-    assert_eq!(replica.find(attempt(10, 1), UNDER_7, SECOND), Found::Unknown);
+    assert_eq!(replica.find(attempt(10, 1), UNDER_7), Found::Unknown);
     let mut rest = &effects[..];
     while let Some((request, answer, len)) = first_completion(rest) {
         replica.add(request, answer);
         rest = &rest[len..];
     }
     replica.count_from(9);
-    assert_eq!(replica.find(attempt(8, 1), UNDER_7, SECOND), Found::Answer(b":1\r\n".to_vec()));
-    assert_eq!(replica.find(attempt(10, 1), UNDER_7, SECOND), Found::Nothing);
-    assert_eq!(replica.find(attempt(10, 1), Began { version: Some(6), age_ns: 0 }, SECOND), Found::Unknown);
+    assert_eq!(replica.find(attempt(8, 1), UNDER_7), Found::Answer(b":1\r\n".to_vec()));
+    assert_eq!(replica.find(attempt(10, 1), UNDER_7), Found::Nothing);
+    assert_eq!(replica.find(attempt(10, 1), Some(6)), Found::Unknown);
+}
+
+/// Tidies as often as it takes to drop all that may be dropped.
+fn pass_years(completions: &mut Completions, member: &Awaited, years: std::ops::Range<u64>) {
+    for now_ns in years.map(|year| year * YEAR_NS) {
+        completions.tidy(&known_at(member, now_ns), now_ns);
+    }
 }
 
 #[test]
-fn foreign_records_are_kept_for_a_time_of_which_nothing_is_claimed_later() {
-    let senders = Sender::new().told();
-    let mut completions = in_sync();
-    let foreign = 1 << 60;
-    let find = |completions: &mut Completions, request, sent_s: u64, now_s: u64| {
-        completions.find(
-            attempt(request, 1),
-            Began { version: None, age_ns: (now_s - sent_s) * SECOND },
-            now_s * SECOND,
-        )
-    };
-    completions.add(foreign, Some(b"x"));
-    completions.tidy(&senders, 20 * SECOND);
-    assert_eq!(find(&mut completions, foreign, 19, 24), Found::Answer(b"x".to_vec()));
-    completions.tidy(&senders, 30 * SECOND);
-    assert_eq!(find(&mut completions, foreign, 19, 30), Found::Unknown);
-    assert_eq!(find(&mut completions, foreign + 2, 23, 30), Found::Nothing);
-    assert_eq!(find(&mut completions, foreign + 1, 3, 30), Found::Nothing, "no blocked request was served");
+fn a_first_attempt_that_arrives_years_after_its_retry_does_not_run() {
+    let (mut completions, member) = (in_sync(), Awaited::new(1));
+    let (request, link) = (gateway(1 << 60).begin(0, 1).number(0), member.link(1 << 60));
+    assert_eq!(completions.find(attempt(request, 1), UNDER_7), Found::Nothing);
+    pass_years(&mut completions, &member, 1..5);
+    assert!(completions.is_late(attempt(request, 0)));
+    drop(link);
+    pass_years(&mut completions, &member, 5..6);
+    assert!(completions.is_empty());
+}
+
+#[test]
+fn a_retry_that_arrives_years_after_it_was_sent_does_not_run_again() {
+    let (mut completions, member) = (in_sync(), Awaited::new(1));
+    let ticket = gateway(1 << 60).begin(0, 4);
+    // A replica gets more records of a gateway than it keeps, before it has heard of it.
+    for nth in 0..3 {
+        completions.add(ticket.number(nth), Some(&vec![0; if nth < 2 { FOREIGN_BYTES } else { 1 }]));
+        completions.tidy(&Senders::default(), 0);
+    }
+    completions.tidy(&Senders::default(), FORGET_NS - 1);
+    let link = member.link(1 << 60);
+    pass_years(&mut completions, &member, 1..5);
+    let found = [0, 2, 3].map(|nth| completions.find(attempt(ticket.number(nth), 1), UNDER_7));
+    assert_eq!(found, [Found::Unknown, Found::Answer(vec![0]), Found::Nothing]);
+    assert_eq!(completions.find(attempt(ticket.number(3), 1), None), Found::Unknown);
+    drop(link);
+    pass_years(&mut completions, &member, 5..9);
+    assert!(completions.is_empty());
 }
