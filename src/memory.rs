@@ -40,8 +40,8 @@ pub(crate) use limit::{
 };
 pub(crate) use line::{Line, Precedence, Verdict, wake_first};
 pub(crate) use permit::{
-    CHANGES, MESSAGES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_budget, fills_window, guess_replies,
-    is_backed_up, is_beyond_budget, is_overdrawn, is_taken_by_others, window,
+    CHANGES, MESSAGES, MIN_WINDOW_BYTES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_budget, fills_window,
+    guess_replies, is_backed_up, is_beyond_budget, is_overdrawn, is_taken_by_others, window,
 };
 pub(crate) use reserve::{
     SMALL_BYTES, extend_capacity, is_critical, is_pressed, is_short, is_used_up, size_reserve, used_leaving,

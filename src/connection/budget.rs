@@ -24,6 +24,7 @@ impl Connection {
             request.relayed_bytes = request.relayed_bytes.min(self.output.len() + self.output.shared_sent());
             request.keep_memory_of(self.output.memory().max(request.relayed_bytes));
         }
+        shared.figures.relayed.store(request.relayed_bytes, Ordering::Relaxed);
         shared.figures.held.store(request.reply_permit.bytes(), Ordering::Relaxed);
     }
 

@@ -268,7 +268,7 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c 
     // End the batch before its answers take too much memory, or this node's replies, which stay until its end.
     context.client.pipeline.ends_batch |=
         context.client.pipeline.is_filled_by(context.client.pipeline.forwarded.len())
-            || crate::memory::fills_window(context.out.len());
+            || context.out.len() > crate::memory::MIN_WINDOW_BYTES;
     if context.client.pipeline.forwarded.len() == USUAL_PIPELINE / 4 {
         context.client.pipeline.forwarded.reserve_exact(USUAL_PIPELINE / 4 * 3);
     }

@@ -32,6 +32,8 @@ pub(crate) const MESSAGES: usize = 4;
 
 /// Replies and other buffers up to this length need no permit, and never wait.
 pub(crate) const SMALL_REPLY_BYTES: usize = 64 << 10;
+/// The [`window`] of a full node.
+pub(crate) const MIN_WINDOW_BYTES: usize = ALWAYS_ALLOWED / 4;
 /// The budget is one part in this many of the free memory.
 const BUDGET_DIVISOR: usize = 4;
 
@@ -201,7 +203,7 @@ pub(crate) fn guess_replies(bytes: usize, count: usize) -> usize {
 }
 
 pub(super) fn budget() -> usize {
-    (room(For::Work) / BUDGET_DIVISOR).max(ALWAYS_ALLOWED / 2)
+    (room(For::Work) / BUDGET_DIVISOR).max(2 * MIN_WINDOW_BYTES)
 }
 
 /// How many bytes of answers one pipeline should have at once.
@@ -212,7 +214,7 @@ pub(crate) fn window() -> usize {
 /// Whether so many `bytes` exceed the [`window`]. For a few, that reads none of the counts that other workers write.
 #[inline]
 pub(crate) fn fills_window(bytes: usize) -> bool {
-    bytes > ALWAYS_ALLOWED / 4 && bytes > window()
+    bytes > MIN_WINDOW_BYTES && bytes > window()
 }
 
 /// The most bytes of replies with which a further request begins.

@@ -1,6 +1,6 @@
 //! Gets the answers to the forwarded requests of one batch of a connection, wave by wave.
 //!
-//! Replies usually leave at the end of the batch. But its length rests on a guess of their size. If they turn out to take too much
+//! Replies usually leave at the end of the batch, which is short enough for answers that are not large. If large ones take too much
 //! memory, the batch waits until its client has read the first ones. Answers that arrive meanwhile may be dropped (`size.rs`).
 
 use super::flight::Flight;
@@ -65,10 +65,11 @@ struct Batch<'a> {
     queues: BTreeMap<usize, SmallVec<[OwnedArgs; 1]>>,
     /// `None` once early replies have failed. The end of the batch deals with the cause.
     outlet: Option<&'a mut dyn Outlet>,
-    /// All requests before this place are answered.
-    leading: usize,
-    /// The length of the answers that it holds, and of those that the client has got to make room.
+    /// How many answers the outlet has taken.
+    taken: usize,
+    /// The length of the answers in memory, of those among them that the outlet has taken, and of those that have left.
     bytes: usize,
+    taken_bytes: usize,
     drained_bytes: usize,
     has_failed: bool,
     has_unknown: bool,
@@ -184,8 +185,9 @@ impl<'a> Batch<'a> {
             until,
             queues: BTreeMap::new(),
             outlet: None,
-            leading: 0,
+            taken: 0,
             bytes: 0,
+            taken_bytes: 0,
             drained_bytes: 0,
             has_failed: false,
             has_unknown: false,
@@ -205,8 +207,7 @@ impl<'a> Batch<'a> {
                 self.await_local_changes().await;
                 if self.answer_combined(&requests[..count], places).await {
                     requests = &mut requests[count..];
-                    self.leading = place + count;
-                    self.reply_early().await;
+                    self.reply_early(place + count).await;
                     continue;
                 }
                 // The attempt may have shown that a script uses undeclared keys, so that fewer belong together.
@@ -222,9 +223,8 @@ impl<'a> Batch<'a> {
                 let has_transaction = stage.iter().any(|request| request.distributed.is_some());
                 self.answer_stage(stage, places).await;
                 places = &places[stage.len()..];
-                self.leading = self.answered.answers.len() - places.len();
                 if has_transaction {
-                    self.reply_early().await;
+                    self.reply_early(self.answered.answers.len() - places.len()).await;
                 }
             }
         }
@@ -244,29 +244,33 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Sends the leading answers, as the rest may take many round trips. A queue's consumer could meanwhile finish a
+    /// Sends the first `count` answers, as the rest may take many round trips. A queue's consumer could meanwhile finish a
     /// job, and announce that to a producer that does not know the job's id yet.
-    async fn reply_early(&mut self) {
-        let (count, began) = (self.leading, Instant::now());
+    async fn reply_early(&mut self, count: usize) {
         if self.outlet.is_none() || count == self.answered.answers.len() {
             return;
         }
+        let began = Instant::now();
         let is_confirmed = self.confirm_first(count).await;
-        self.outlet.take_if(|outlet| !(is_confirmed && outlet.send(&mut self.answered.answers[..count])));
+        let first = &mut self.answered.answers[..count];
+        self.taken_bytes += first[self.taken..].iter().map(|(_, answer)| answer.len()).sum::<usize>();
+        self.taken = count;
+        self.outlet.take_if(|outlet| !(is_confirmed && outlet.send(first)));
         *self.until += began.elapsed();
     }
 
-    /// Waits until the client has got the leading answers, so that the next ones have room. The `later` requests have been
+    /// Waits until the client has got the first `count` answers, so that the next ones have room. The `later` requests have been
     /// `asked`.
-    async fn drain(&mut self, later: &[Forwarded], asked: &[Option<Asked>]) {
+    async fn drain(&mut self, count: usize, later: &[Forwarded], asked: &[Option<Asked>]) {
         // Their messages would wait for this client, and so would those of others for the same keys.
-        if later.iter().any(|request| request.caller.holds) || self.client.has_steps_after(self.leading - 1) {
+        if later.iter().any(|request| request.caller.holds) || self.client.has_steps_after(count - 1) {
             return;
         }
-        self.reply_early().await;
+        self.reply_early(count).await;
         let Some(outlet) = &mut self.outlet else { return };
         let (request, shared, began) = (&mut self.client.request, &self.client.shared, Instant::now());
         request.reply_permit.set(if limits::may_be_awaited(shared) { self.bytes } else { 0 });
+        shared.figures.relayed.store(self.taken_bytes, Relaxed);
         shared.figures.held.store(request.reply_permit.bytes(), Relaxed);
         // Dropped answers have to be recalled while their records are certain to be kept.
         let kept_until_ns =
@@ -278,9 +282,11 @@ impl<'a> Batch<'a> {
         *self.until += began.elapsed();
         if is_sent {
             request.reply_permit.set(0);
-            request.relayed_bytes = 0;
-            let left: usize = self.answered.answers.iter().map(|(_, answer)| answer.len()).sum();
-            self.drained_bytes += std::mem::replace(&mut self.bytes, left).saturating_sub(left);
+            let sent = std::mem::take(&mut self.taken_bytes);
+            self.drained_bytes += sent;
+            // An error in place of an answer was not counted.
+            self.bytes = self.bytes.saturating_sub(sent);
+            request.relayed_bytes = request.relayed_bytes.min(self.bytes);
         } else {
             self.outlet = None;
         }
@@ -369,7 +375,7 @@ impl<'a> Batch<'a> {
         true
     }
 
-    /// Answers the `requests` of one wave. If they have been sent, `flight` has them.
+    /// Answers the `requests` of one wave. `places` are theirs, and then those of all later waves. If they have been sent, `flight` has them.
     async fn answer_wave(
         &mut self,
         mut requests: &mut [Forwarded],
@@ -406,14 +412,16 @@ impl<'a> Batch<'a> {
                 numbers.note_answer(&answer);
                 let length = answer.len();
                 self.note_answer(request, place, answer);
-                self.leading += usize::from(place == self.leading);
                 if std::mem::take(&mut self.client.request.has_dropped_answer) {
                     size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
-                    resender.expect_answers_of(length);
+                    resender.expect_answers_of(length, sent.len());
                 }
-                let is_in_order = self.leading == place + 1 && self.leading < self.answered.answers.len();
-                if self.outlet.is_some() && is_in_order && memory::fills_window(self.bytes) {
-                    Box::pin(self.drain(sent, &asked[done..])).await;
+                // The first place that is unanswered may belong to a later wave.
+                if self.outlet.is_some()
+                    && memory::fills_window(self.bytes)
+                    && let Some(count) = places.clone().min().filter(|count| *count > self.taken)
+                {
+                    Box::pin(self.drain(count, sent, &asked[done..])).await;
                 }
                 if was_sent_alone && !sent.is_empty() {
                     let began = Instant::now();

@@ -162,7 +162,7 @@ impl Flight {
             // The worker's buffer is in the processor's cache.
             out.splice_with(&inserts, &mut worker.buffers.borrow_mut().output);
         } else {
-            out.splice_sharing(&inserts, MIN_SHARED_BYTES);
+            out.splice_sharing(&inserts, super::min_shared(bytes));
         }
         recycle(&mut forwarded);
         keep_capacity(client, forwarded);

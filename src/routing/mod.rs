@@ -186,13 +186,19 @@ fn count_error(worker: &Worker, request: &Forwarded, error: &[u8]) {
 /// Puts the answers in their places among the replies.
 pub(crate) fn insert(answered: Answered, client: &mut Client, out: &mut Output) {
     if !answered.requests.is_empty() {
-        if answered.answers.iter().all(|(_, answer)| answer.len() < MIN_SHARED_BYTES) {
+        let bytes = answered.answers.iter().map(|(_, answer)| answer.len()).sum();
+        if bytes < MIN_SHARED_BYTES {
             out.splice(&answered.answers);
         } else {
-            out.splice_sharing(&answered.answers, MIN_SHARED_BYTES);
+            out.splice_sharing(&answered.answers, min_shared(bytes));
         }
         keep_capacity(client, answered.requests);
     }
+}
+
+/// The size from which the answers of a batch are not copied, if they have so many `bytes` in all.
+fn min_shared(bytes: usize) -> usize {
+    if crate::memory::has_room(2 * bytes) { MIN_SHARED_BYTES } else { Output::SHARE_MIN }
 }
 
 /// Reuses the allocation of a short list of `answered` requests, as the next batch is likely to be as long.

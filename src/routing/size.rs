@@ -18,6 +18,7 @@ use crate::transport::data::NO_ROOM;
 use crate::worker::Worker;
 use crate::worker::codec::MEMCACHED_ERROR;
 use bytes::Bytes;
+use shoal_protocol::resp::OwnedArgs;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -193,22 +194,10 @@ pub(super) fn keep(
     answer: Bytes,
     held: &mut usize,
 ) -> Bytes {
-    // A popped element exists only in this answer, and its node has checked that it fits beside the earlier ones.
-    let has_popped = || {
-        request
-            .parts
-            .iter()
-            .flat_map(|part| part.requests.iter())
-            .all(|args| table::find(args.as_args()).is_ok_and(|row| pops(row.command)))
-    };
-    // A distributed transaction may have popped too. It has checked before its commit that its reply fits.
-    let is_only_copy = || if request.parts.is_empty() { !memory::is_critical() } else { has_popped() };
-    // Other writes get more room than reads, which can be repeated.
-    let may_write = || request.parts.iter().any(|part| !part.is_repeatable);
-    let fits = |bytes| memory::may_copy(bytes) || (may_write() && memory::has_room(bytes));
     // A pipeline is not one request: its answers may take the whole budget.
     let is_within_budget = || memory::may_copy(answer.len()) && !memory::is_taken_by_others(0);
-    if answer.len() <= MAX_SHORT_BYTES || fits(*held + answer.len()) || is_within_budget() || is_only_copy() {
+    let fits = || memory::may_copy(*held + answer.len()) || is_within_budget();
+    if answer.len() <= MAX_SHORT_BYTES || fits() || must_pass_on(request, *held) {
         *held += answer.len();
         if answer.len() > MAX_SHORT_BYTES {
             client.request.relayed_bytes += answer.len();
@@ -222,4 +211,17 @@ pub(super) fn keep(
     let error = too_large(request);
     super::count_error(worker, request, &error);
     error.into()
+}
+
+/// Whether the answer to `request` is kept although memory is scarce, beside the bytes that its batch has `held` so far.
+#[cold]
+fn must_pass_on(request: &Forwarded, held: usize) -> bool {
+    let mut commands = request.parts.iter().flat_map(|part| &part.requests);
+    let is_pop = |args: &OwnedArgs| table::find(args.as_args()).is_ok_and(|row| pops(row.command));
+    // A read can be repeated, but a write may have removed what it returns. Sending its answer frees the memory as well as
+    // dropping it would, unless the batch cannot send, and would pile up answers until the process ends.
+    let may_write = request.parts.is_empty() || request.parts.iter().any(|part| !part.is_repeatable);
+    let piles_up = memory::fills_window(held) && memory::is_critical();
+    // The node of a pop has checked that its answer fits beside the earlier ones.
+    may_write && (!piles_up || commands.any(is_pop))
 }

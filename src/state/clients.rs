@@ -171,6 +171,8 @@ pub(crate) struct Figures {
     pub(crate) memory: AtomicUsize,
     /// What its unsent replies take of the budget of requests.
     pub(crate) held: AtomicUsize,
+    /// How many bytes of them other nodes have answered.
+    pub(crate) relayed: AtomicUsize,
     /// Since when its unsent replies exceed the soft limit, as Unix time in ms; 0 if they do not.
     pub(crate) over_soft_limit_since_ms: AtomicI64,
     /// The number of bytes read.

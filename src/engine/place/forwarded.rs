@@ -8,6 +8,7 @@ pub(crate) use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, spec};
+use crate::memory;
 use crate::state::cluster::LocalMap;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::regions::flushes::Flush;
@@ -162,9 +163,7 @@ impl Pipeline {
         let mean = bytes / count.max(1);
         // The estimate falls gradually, and faster after a large batch, which is the better sample.
         let earlier = if count < 16 { self.answer_bytes / 2 } else { self.answer_bytes / 8 };
-        // A small node has room for less than the usual batch.
-        let scale = if mean > 1 << 10 { MAX_ASKED_BYTES.div_ceil(crate::memory::window()) } else { 1 };
-        self.answer_bytes = (mean * scale).max(earlier).max(64);
+        self.answer_bytes = mean.max(earlier).max(64);
         self.has_long_answers = mean >= LONG_ANSWER_BYTES;
     }
 
@@ -179,9 +178,11 @@ impl Pipeline {
         row.command.inspect.longest_wait(args)
     }
 
-    /// Whether the answers to this number of `requests` are expected to exceed [`MAX_ASKED_BYTES`].
+    /// Whether the answers to this number of `requests` are expected to exceed [`MAX_ASKED_BYTES`], or may not fit.
     pub(super) fn is_filled_by(&self, requests: usize) -> bool {
+        // Short answers say nothing of the next ones, and not every batch can wait for its client (`routing/batch.rs`).
         requests * self.answer_bytes > MAX_ASKED_BYTES
+            || memory::fills_window(requests * self.answer_bytes.max(memory::SMALL_REPLY_BYTES))
     }
 }
 

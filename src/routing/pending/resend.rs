@@ -37,6 +37,8 @@ pub(in crate::routing) struct Resender {
     numbers: Vec<Numbers>,
     /// How many requests or parts were unanswered when the last wave was sent.
     left: Option<usize>,
+    /// How many of them that wave has left out.
+    left_out: usize,
     /// Set once an answer has been dropped.
     room: Option<Room>,
 }
@@ -109,10 +111,12 @@ impl Resender {
         self.send(worker, client, &mut slots, asked, &|_| false, Sent::InFixedBatch);
     }
 
-    /// Limits further waves, as an answer of so many `bytes` had to wait for memory.
-    pub(in crate::routing) fn expect_answers_of(&mut self, bytes: usize) {
+    /// Limits further waves, as an answer of so many `bytes` had to wait for memory. So many requests are `left` behind it.
+    pub(in crate::routing) fn expect_answers_of(&mut self, bytes: usize, left: usize) {
         let most = crate::memory::window() / bytes.max(1);
-        self.room = Some(Room { now: self.room.map_or(most, |room| most.min(room.now / 8)), most });
+        // One that the last wave has left out was dropped before, and does not show that this wave was too long.
+        let divisor = if left < self.left_out { 1 } else { 8 };
+        self.room = Some(Room { now: self.room.map_or(most, |room| most.min(room.now / divisor)), most });
     }
 
     /// How many of those that are `left` the next wave may have.
@@ -121,7 +125,12 @@ impl Resender {
         if let Some(room) = &mut self.room {
             room.now = room.most.min(2 * room.now + 1);
         }
-        self.left.replace(left).map_or(most, |before| most.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)))
+        let span = self
+            .left
+            .replace(left)
+            .map_or(most, |before| most.min(MIN_SPAN + SPAN_PER_ANSWER * (before - left)));
+        self.left_out = left - span;
+        span
     }
 
     /// Sends the parts in these settled `slots` under one map, and replaces what was `asked`.
@@ -293,5 +302,22 @@ impl Scripts {
             }
         }
         may_pass
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waves_shrink_only_if_their_own_answers_are_dropped() {
+        let mut resender = Resender { room: Some(Room { now: 16, most: 16 }), ..Resender::default() };
+        assert_eq!(resender.span(100), 16);
+        // The request behind the wave has lost its first answer.
+        resender.expect_answers_of(1, 83);
+        assert_eq!(resender.span(83), 16);
+        // So has the last one of this wave.
+        resender.expect_answers_of(1, 67);
+        assert!(resender.span(67) < 8);
     }
 }

@@ -108,9 +108,7 @@ pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
     }
     for client in state.clients.all() {
         let bytes = client.figures.held.load(Relaxed);
-        // A slow reader takes seconds to empty the kernel's buffer, and the node writes nothing meanwhile.
-        let idle_ms = now_ms - client.active_ms.load(Relaxed);
-        if bytes > 0 && unread_for(client.fd()).map_or(idle_ms, |time| time.as_millis() as i64) > STALLED_MS {
+        if bytes > 0 && is_stalled(&client, now_ms) {
             stats.evicted_clients.add(1);
             tracing::warn!(
                 "evicting client {} ({}): requests wait for memory, and it does not read {bytes} bytes of replies",
@@ -120,6 +118,13 @@ pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
             state.clients.kill(&client);
         }
     }
+}
+
+/// Whether a client has stopped reading.
+fn is_stalled(client: &ClientShared, now_ms: i64) -> bool {
+    // A slow reader takes seconds to empty the kernel's buffer, and the node writes nothing meanwhile.
+    let idle_ms = now_ms - client.active_ms.load(Relaxed);
+    unread_for(client.fd()).map_or(idle_ms, |time| time.as_millis() as i64) > STALLED_MS
 }
 
 /// Closes the connection with the most bytes by this `figure`. Without `maxmemory-clients`, nothing else keeps buffers from
@@ -134,6 +139,11 @@ fn close_largest(state: &State, stats: &WorkerStats, figure: fn(&Figures) -> &At
     if let Some((bytes, client)) =
         sized.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
     {
+        // Answers of other nodes may have the only copy of what a write has removed. They do not grow, and are freed as they are read.
+        let is_draining = client.figures.relayed.load(Relaxed) > bytes / 2 && !is_stalled(&client, unix_ms());
+        if is_draining && !crate::memory::is_critical() {
+            return;
+        }
         stats.evicted_clients.add(1);
         tracing::warn!(
             "evicting client {} ({}): memory runs out, and it holds {bytes} bytes",

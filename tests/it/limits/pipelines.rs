@@ -4,9 +4,9 @@ use super::campaign::assert_sound;
 use super::{LONG, capped, capped_cluster, figure};
 use crate::harness::cluster::Cluster;
 use crate::harness::leases::LONGEST_LEASE;
-use crate::harness::{eventually, eventually_within, raw};
+use crate::harness::{eventually, eventually_within, raw, text};
 use crate::scripting::scripts::pipeline;
-use shoal_testkit::Server;
+use shoal_testkit::{Server, Value};
 use std::io::{BufReader, Read, Write};
 use std::net::SocketAddr;
 
@@ -38,6 +38,15 @@ fn gateway_with(megabytes: u64, cluster: &Cluster) -> Server {
 /// Sends all requests before it reads, and checks each reply. `step` returns a request and its reply. The `short` one comes
 /// first, so that the node expects short answers.
 fn converse(addr: SocketAddr, short: (&str, &str), step: impl Fn(usize) -> (String, String)) {
+    converse_for(READS, addr, short, step);
+}
+
+fn converse_for(
+    steps: usize,
+    addr: SocketAddr,
+    short: (&str, &str),
+    step: impl Fn(usize) -> (String, String),
+) {
     let mut stream = BufReader::new(raw(addr));
     stream.get_ref().set_read_timeout(Some(LONG)).unwrap();
     stream.get_ref().set_write_timeout(Some(LONG)).unwrap();
@@ -54,7 +63,7 @@ fn converse(addr: SocketAddr, short: (&str, &str), step: impl Fn(usize) -> (Stri
         }
     };
     exchange(2000, &|_| (short.0.into(), short.1.into()));
-    exchange(READS, &step);
+    exchange(steps, &step);
 }
 
 const SHORT: (&str, &str) = ("EXPIRE missing 1\r\n", ":0\r\n");
@@ -84,6 +93,57 @@ fn a_small_gateway_answers_long_pipelines() {
         let key = format!("page:{}", nth % PAGES);
         (format!("get {key}\r\n"), format!("VALUE {key} 0 {PAGE_BYTES}\r\n{}\r\nEND\r\n", page(nth)))
     });
+    assert_recovers(&gateway);
+}
+
+/// These batches cannot send their first replies early.
+#[test]
+fn pipelines_with_tracking_events_or_waves_are_answered_whole() {
+    let cluster = with_pages([2000; 3]);
+    let gateway = gateway_with(SMALL, &cluster);
+    let addr = gateway.resp_addr();
+    converse(addr, ("CLIENT TRACKING ON\r\nEXPIRE missing 1\r\n", "+OK\r\n:0\r\n"), get);
+    // A deletion waits for the earlier changes, and the reads behind it do not.
+    converse(addr, SHORT, |nth| {
+        let (request, reply) = get(nth);
+        (format!("SET mark:{} x\r\nDEL missing\r\n{request}", nth % 7), format!("+OK\r\n:0\r\n{reply}"))
+    });
+    let mut subscriber = cluster.nodes[1].connect();
+    assert_eq!(pipeline(&mut subscriber, ["CONFIG SET notify-keyspace-events KA"]), ["+OK"]);
+    subscriber.line("SUBSCRIBE __keyspace@0__:counter:0").unwrap();
+    converse(addr, SHORT, get_and_count);
+    for _ in 0..READS.div_ceil(7) {
+        assert_eq!(text(&subscriber.recv_within(LONG).unwrap().expect("an event").items()[2]), "incrby");
+    }
+    assert_recovers(&gateway);
+}
+
+/// Even a short batch has no room for these replies, so it sends the first ones and waits for its client.
+#[test]
+fn a_pipeline_of_large_reads_and_writes_is_answered_whole() {
+    let cluster = with_pages([2000; 3]);
+    let gateway = gateway_with(SMALL, &cluster);
+    let value = page(1).repeat(50);
+    assert!(!cluster.nodes[0].connect().call(&["SET", "large", &value]).unwrap().is_error());
+    let reply = format!("${}\r\n{value}\r\n", value.len());
+    for request in ["GET large\r\n", "SET large new NX GET\r\n"] {
+        converse_for(150, gateway.resp_addr(), SHORT, |_| (request.into(), reply.clone()));
+    }
+    assert_recovers(&gateway);
+}
+
+/// The gateway has no room for a second copy of this reply, and needs none.
+#[test]
+fn a_transaction_gets_the_large_value_that_it_has_deleted() {
+    let cluster = with_pages([2000; 3]);
+    let gateway = gateway_with(300, &cluster);
+    let (client, owner) = (&mut gateway.connect(), &mut cluster.nodes[0].connect());
+    let bytes = figure(client, "request_memory_limit") * 7 / 4;
+    assert_eq!(pipeline(owner, [format!("SETRANGE jobs {} x", bytes - 1)]), [format!(":{bytes}")]);
+    client.send_raw(b"MULTI\r\nGET jobs\r\nDEL jobs\r\nEXEC\r\n").unwrap();
+    let [.., reply] = [(); 4].map(|()| client.recv_within(LONG).unwrap().expect("a reply"));
+    let is_whole = matches!(reply.items(), [jobs, Value::Int(1)] if text(jobs).len() == bytes);
+    assert!(is_whole, "{:.200}", reply.to_string());
     assert_recovers(&gateway);
 }
 
