@@ -186,3 +186,21 @@ fn an_ordered_reader_is_overtaken_by_no_other_reader() {
     assert!(Mode::OrderedRead.excludes(Mode::Read));
     assert!(!Mode::OrderedRead.contends(Mode::Read) && Mode::OrderedRead.contends(Mode::Ordered));
 }
+
+#[test]
+fn undo_logs_and_votes_have_a_permit_for_their_size() {
+    use crate::state::keyspace::partition::Partition;
+    use crate::store::entry::{Entry, Extras, Payload};
+    let (mut partition, large) = (Partition::new(1), vec![b'x'; 1 << 20]);
+    let megabytes = |partition: &Partition, number| partition.claim(id(number)).unwrap().permit.bytes() >> 20;
+    partition.ledger_mut().lock(id(0), 1, keys(&[(1, Write)]), 0);
+    for (key, expected) in [(b"a", 1), (b"b", 2), (b"a", 2)] {
+        partition.resume(0, id(0));
+        let old = Entry::new(key, Payload::text(&large), Extras::default());
+        partition.uncommitted.as_mut().unwrap().save(0, key, Some(old));
+        partition.suspend();
+        assert_eq!(megabytes(&partition, 0), expected);
+    }
+    partition.ledger_mut().follow_prepare(id(1), 0, StoredChange::new(large, &[], 0, &[]), 0);
+    assert_eq!(megabytes(&partition, 1), 1);
+}
