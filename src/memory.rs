@@ -40,7 +40,7 @@ pub(crate) use limit::{
 };
 pub(crate) use line::{Line, Precedence, Verdict, wake_first};
 pub(crate) use permit::{
-    CHANGES, MESSAGES, MIN_WINDOW_BYTES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_budget, fills_window,
+    CHANGES, MESSAGES, MIN_WINDOW_BYTES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_permits, fills_window,
     guess_replies, is_backed_up, is_beyond_budget, is_overdrawn, is_taken_by_others, window,
 };
 pub(crate) use reserve::{

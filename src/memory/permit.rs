@@ -190,9 +190,9 @@ pub(super) fn sum(pool: usize) -> usize {
     SUMS[pool].load(Relaxed)
 }
 
-/// The bytes of the permits that large requests may have to wait for.
-pub(crate) fn bytes_in_budget() -> usize {
-    sum(WORK) + sum(REPLIES) + sum(CHANGES)
+/// The bytes of all permits but those of input.
+pub(crate) fn bytes_in_permits() -> usize {
+    [WORK, REPLIES, CHANGES, MESSAGES].into_iter().map(sum).sum()
 }
 
 /// About the length of `count` replies, of which the first has so many `bytes`.

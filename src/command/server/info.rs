@@ -314,7 +314,7 @@ fn memory(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "maxmemory_policy", config.choice(id::MAXMEMORY_POLICY));
     bytes(text, "memory_limit", crate::memory::system_limit());
     bytes(text, "request_memory_limit", crate::memory::room(For::Request(0)));
-    line(text, "request_memory_used", crate::memory::bytes_in_budget());
+    line(text, "request_memory_used", crate::memory::bytes_in_permits());
     line(text, "request_memory_waits", cx.state.clients.memory_waits.count.load(Ordering::Relaxed));
     line(text, "allocator_frag_ratio", format_args!("{:.2}", active.over_used.0));
     line(text, "allocator_frag_bytes", active.over_used.1);

@@ -436,7 +436,11 @@ mod long {
             members.iter().for_each(|member| signal(member, "STOP"));
             publisher.send_raw(&request).unwrap();
             eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
-                figure(&mut watcher, "used_memory") >> 20 >= before_mb + 40
+                let [used, kept, most, limit] =
+                    ["used_memory", "request_memory_used", "request_memory_limit", "memory_limit"]
+                        .map(|name| figure(&mut watcher, name));
+                // A request may take a third of what is left.
+                (used + kept) >> 20 >= before_mb + 40 && used + kept + 3 * most <= limit
             });
             members.iter().for_each(|member| signal(member, "CONT"));
             for _ in 0..scripts {
