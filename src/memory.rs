@@ -38,7 +38,7 @@ pub(crate) use doubling::{list_growth, table_growth};
 pub(crate) use limit::{
     ALWAYS_ALLOWED, Growth, cuts_reply, is_crowded, refresh_allowed, reserve_replies, system_limit,
 };
-pub(crate) use line::{Line, Precedence, Verdict, wake_first};
+pub(crate) use line::{Line, Precedence, Verdict, is_awaited, wake_first};
 pub(crate) use permit::{
     CHANGES, MESSAGES, MIN_WINDOW_BYTES, Permit, REPLIES, SMALL_REPLY_BYTES, bytes_in_permits, fills_window,
     guess_replies, is_backed_up, is_beyond_budget, is_overdrawn, is_taken_by_others, window,

@@ -25,12 +25,10 @@ use shoal_protocol::resp::{Output, OwnedArgs, Proto};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a node may take to answer. This grows with the length of leases.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before a command is tried again whose partitions are taken.
-const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// What a node is asked. Nodes exchange these: add variants only at the end.
 #[derive(Serialize, Deserialize)]
@@ -266,6 +264,10 @@ async fn answer_here(worker: &Worker, question: &Question, asker: NodeId) -> Vec
             }
             return out.take_bytes();
         }
-        sleep(RETRY_DELAY).await;
+        client.request.ticket = worker.ticket_for(flow);
+        match &mut client.request.ticket {
+            Some(ticket) => worker.wait(ticket).await,
+            None => worker.give_way().await,
+        }
     }
 }

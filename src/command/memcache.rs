@@ -315,10 +315,13 @@ fn on_key<'s>(
         return Flow::Contended;
     }
     let mode = if access == Access::Read { Mode::Read } else { Mode::Write };
-    let is_locked =
-        partition.ledger().is_some() && !locked::admits_item(context.state, context.client, key, mode, &held);
-    if is_locked || partition.is_misfiled() {
-        return Flow::Reserved;
+    if partition.is_misfiled() {
+        return locked::await_refiling(&held);
+    }
+    if partition.ledger().is_some()
+        && let Some(ticket) = locked::await_item(context.state, context.client, key, mode, &held)
+    {
+        return Flow::Wait(ticket);
     }
     if partition.counts_requests() {
         partition.count_request(context.client.db, key, false);
@@ -363,7 +366,7 @@ fn get(
     let done = progress.answered();
     let several = { keys }.nth(1).is_some();
     if several && context.state.upstreams.is_on() && need_fetches(context, keys.skip(done)) {
-        return Flow::Reserved;
+        return Flow::Wait(context.client.request.fetches.ticket());
     }
     let access = if exptime.is_some() { Access::Update } else { Access::Read };
     let mut ahead = keys.skip(done);

@@ -43,6 +43,7 @@ async fn times_out(
         return pending().await;
     }
     client.set_flag(client_flag::GAVE_UP, true);
+    client.wake();
     worker.state.cluster.busy.abandoned.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -117,7 +118,7 @@ impl Connection {
     /// Waits in the worker's line of slow requests.
     pub(super) async fn line_up(&mut self) {
         // Quick requests must not wait for these.
-        self.return_ticket();
+        self.return_credit();
         let worker = Rc::clone(&self.worker);
         let may_drop = worker.state.cluster.is_on() && self.only_reads();
         self.unless_abandoned(may_drop, worker.wait_in_line()).await;

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use window::{Ticket, Window};
+use window::{Credit, Window};
 
 /// The length of the window's periods, in ns. It grows with the length of leases, as round trips do.
 const PERIOD_NS: u64 = 250_000_000;
@@ -33,15 +33,15 @@ pub(super) enum Entry {
     None,
     /// It has this weight, and has to wait.
     Wanted(u32),
-    Admitted(Rc<Admission>, Ticket),
+    Admitted(Rc<Admission>, Credit),
 }
 
 impl Entry {
-    /// See [`Connection::return_ticket`].
+    /// See [`Connection::return_credit`].
     #[inline]
-    pub(super) fn return_ticket(&mut self) {
-        if let Entry::Admitted(admission, ticket) = self {
-            admission.window.borrow_mut().finish(*ticket);
+    pub(super) fn return_credit(&mut self) {
+        if let Entry::Admitted(admission, credit) = self {
+            admission.window.borrow_mut().finish(*credit);
             admission.let_in();
             *self = Entry::None;
         }
@@ -64,7 +64,7 @@ struct Waiter {
     weight: u32,
     only_reads: bool,
     since_ns: u64,
-    admitted: oneshot::Sender<Ticket>,
+    admitted: oneshot::Sender<Credit>,
 }
 
 impl Admission {
@@ -136,7 +136,7 @@ impl Connection {
     pub(super) async fn enter(&mut self, admission: &Rc<Admission>, weight: u32) {
         self.worker.state.cluster.busy.delayed.fetch_add(1, Ordering::Relaxed);
         let since_ns = self.worker.state.cluster.now_ns();
-        let (admitted, mut ticket) = oneshot::channel();
+        let (admitted, mut credit) = oneshot::channel();
         let only_reads = self.only_reads();
         admission.line.borrow_mut().push_back(Waiter { weight, only_reads, since_ns, admitted });
         admission.let_in();
@@ -144,14 +144,14 @@ impl Connection {
             spawn_local(Rc::clone(admission).sweep());
         }
         self.entry = Entry::None;
-        if let Some(Ok(ticket)) = self.unless_abandoned(only_reads, &mut ticket).await {
-            self.entry = Entry::Admitted(Rc::clone(admission), ticket);
+        if let Some(Ok(credit)) = self.unless_abandoned(only_reads, &mut credit).await {
+            self.entry = Entry::Admitted(Rc::clone(admission), credit);
             return;
         }
         let unseen_ns = silence_before_end(self.client.shared.fd()).as_nanos() as u64;
         admission.timeout_ns.set(unseen_ns.max(self.worker.state.cluster.now_ns() - since_ns));
         admission.window.borrow_mut().note_timeout();
-        if let Ok(unused) = ticket.try_recv() {
+        if let Ok(unused) = credit.try_recv() {
             admission.window.borrow_mut().give_back(unused);
             admission.let_in();
         }
@@ -164,7 +164,7 @@ impl Connection {
 
     /// Makes room for others, as its input is answered or waits for something else than workers.
     #[inline]
-    pub(super) fn return_ticket(&mut self) {
-        self.entry.return_ticket();
+    pub(super) fn return_credit(&mut self) {
+        self.entry.return_credit();
     }
 }

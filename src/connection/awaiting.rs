@@ -19,11 +19,13 @@ use crate::engine::table::command::Merge;
 use crate::memory::{self, Copies};
 use crate::process::uptime_ns;
 use crate::routing;
+use crate::state::clients::ClientShared;
 use crate::state::clients::client_flag;
 use crate::state::cluster::unknown::Cause;
 use crate::state::unix_ms;
 use crate::upstream;
 use crate::upstream::warm::fetch_ahead;
+use crate::worker::Worker;
 use crate::worker::codec::{Protocol, Turn};
 use crate::worker::tasks::erased;
 use crate::worker::{REQUEST_TIMEOUT, patience};
@@ -57,12 +59,12 @@ impl Connection {
         // Other clients must not wait for memory or admission as long as this one waits for a key.
         if blocks.is_some() {
             self.client.request.keep_memory_of(0);
-            self.return_ticket();
+            self.return_credit();
         }
         // Nor for as long as it waits for an upstream server, or for a node that is down.
         let is_served = |request: &Forwarded| request.is_served(&self.worker.state.cluster.local_map());
         if self.client.pipeline.proxied.is_some() || !self.client.pipeline.forwarded.iter().all(is_served) {
-            self.return_ticket();
+            self.return_credit();
         }
         if let Some(proxied) = self.client.pipeline.proxied.take() {
             Box::pin(self.await_upstream(&proxied)).await;
@@ -131,7 +133,9 @@ impl Connection {
         let limit = worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
         let began = Instant::now();
         let is_gone = async {
-            if until_closed(&mut self.stream, &mut self.input, |input| input.len() <= limit).await {
+            if until_closed(worker, &shared, &mut self.stream, &mut self.input, |input| input.len() <= limit)
+                .await
+            {
                 // The client may still read, and only time tells whether the server has blocked the request.
                 let grace = if self.input.is_empty() { abandoned::MIN_WAIT } else { walk::GRACE };
                 tokio::time::sleep_until((began + grace).into()).await;
@@ -149,14 +153,25 @@ impl Connection {
         }
     }
 
-    /// Waits for keys from upstream, also for those of the requests that follow.
-    pub(super) async fn await_fetches(&mut self) {
-        let (protocol, client) = (self.codec.protocol(), &mut self.client);
-        // The others may not have the rights for what they have sent.
-        if client.is_free() {
-            fetch_ahead(&self.worker.state, client.db, protocol, &self.input, &mut client.request.fetches);
+    /// Waits until the ticket of the next request is called, or the connection has something to send.
+    pub(super) async fn await_ticket(&mut self) {
+        let Connection { worker, client, stream, output, input, codec, .. } = self;
+        // The requests behind it will need fetches too. A restricted user may lack the rights for them.
+        if client.request.fetches.are_awaited() && client.is_free() {
+            fetch_ahead(&worker.state, client.db, codec.protocol(), input, &mut client.request.fetches);
+            client.request.ticket = Some(client.request.fetches.ticket());
         }
-        client.request.fetches.ended().await;
+        // It keeps the horizon of its first wait, so that later ordered transactions cannot starve it.
+        client.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
+        let ticket = client.request.ticket.as_mut().expect("such a turn leaves one");
+        // Others may be waiting for the memory of its earlier replies.
+        let has_work = |task: &mut Context<'_>| {
+            client.shared.has_mail()
+                || client.shared.has_given_up()
+                || (!output.is_empty() && stream.poll_write_ready(task).is_ready())
+        };
+        worker.wait_unless(ticket, has_work).await;
+        client.request.fetches.have_ended();
     }
 
     /// Waits for the answers to forwarded requests, unless they have been `fetched`, and for all that the replies depend on. Then
@@ -354,6 +369,8 @@ fn noting_input<T>(
 
 /// Reads more input until the client disconnects, or has sent more than `may_go_on` accepts. Returns true in the first case.
 pub(super) async fn until_closed(
+    worker: &Worker,
+    client: &ClientShared,
     stream: &mut Stream,
     input: &mut Vec<u8>,
     may_go_on: impl Fn(&Vec<u8>) -> bool,
@@ -373,6 +390,8 @@ pub(super) async fn until_closed(
         if read.await.is_err() || input.len() == start {
             return true;
         }
+        client.figures.net_in.fetch_add((input.len() - start) as u64, Ordering::Relaxed);
+        worker.stats().input_bytes.add((input.len() - start) as u64);
     }
     false
 }

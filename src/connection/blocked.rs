@@ -72,7 +72,7 @@ impl Connection {
                     ending = ending.max(pass_pushes(worker, &shared, stream, (&mut pushes, output), task));
                 }
                 let is_over = ending != Ending::No || shared.is_closed() || {
-                    let end = pin!(until_closed(stream, input, may_go_on)).poll(task);
+                    let end = pin!(until_closed(worker, &shared, stream, input, may_go_on)).poll(task);
                     match end {
                         Poll::Ready(true) => departure.is_final(&shared, input, task),
                         Poll::Ready(false) => true,

@@ -1,12 +1,9 @@
 //! A connection's part in the memory budget: its unsent replies (`memory/permit.rs`) and its unfinished input (`memory/upload.rs`).
 
 use super::Connection;
-use crate::memory::{Line, Precedence};
+use crate::memory::Line;
 use crate::state::clients::limits;
-use crate::worker::codec::Turn;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::task::Context;
 
 /// How much counts of what a request has only announced: the first step by which its buffer grows.
 const MAX_ANNOUNCED_BYTES: usize = 1 << 20;
@@ -42,32 +39,5 @@ impl Connection {
     pub(super) async fn await_upload(&self) {
         let is_over = |precedence: &mut _| self.client.shared.has_mail() || self.upload.may_grow(precedence);
         self.worker.await_memory(Line::Upload, is_over).await;
-    }
-
-    /// Has its next request wait in `line`, and run once it gets its memory. Returns how that turn has ended.
-    pub(super) async fn await_memory(&mut self, line: Line) -> Turn {
-        let (worker, mut turn) = (Rc::clone(&self.worker), Turn::Reserved);
-        let is_over = |precedence, task: &mut Context<'_>| loop {
-            // Its earlier replies may be what the first in line waits for.
-            let may_send = !self.output.is_empty() && self.stream.poll_write_ready(task).is_ready();
-            if precedence == Precedence::Behind && !may_send && !self.client.shared.has_mail() {
-                return false;
-            }
-            self.client.request.precedence = precedence;
-            turn = self.turn();
-            let request = &mut self.client.request;
-            if turn != Turn::Reserved || request.precedence != precedence || request.line != Some(line) {
-                return true;
-            }
-            request.line = None;
-            if self.output.is_empty() || self.stream.poll_write_ready(task).is_pending() {
-                return false;
-            }
-        };
-        worker.stand_in(line, is_over).await;
-        if let precedence @ Precedence::First(..) = &mut self.client.request.precedence {
-            *precedence = Precedence::Passed;
-        }
-        turn
     }
 }

@@ -41,6 +41,7 @@ pub(crate) async fn run(state: Arc<State>) {
                 |client: &ClientShared| unix_ms() - client.active_ms.load(Ordering::Relaxed) > LATE_MS;
             for client in of_the_cluster(&state).filter(|client| is_late(client) && client.has_hung_up()) {
                 client.set_flag(client_flag::GAVE_UP, true);
+                client.wake();
             }
         }
         let Some(unleased) = cut_off_for else {

@@ -112,14 +112,10 @@ impl Socket<'_, '_> {
 
     /// Reads on, as a client may send all its requests before it reads a reply. Returns false if that is too much.
     fn read(&mut self, task: &mut Context<'_>) -> bool {
-        let (limit, before) =
-            (self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT), self.input.len());
-        let mut stream = self.stream.borrow_mut();
-        let end = pin!(until_closed(&mut stream, self.input, |input| input.len() <= limit)).poll(task);
-        let read = (self.input.len() - before) as u64;
-        self.shared.figures.net_in.fetch_add(read, Relaxed);
-        self.worker.stats().input_bytes.add(read);
-        end != Poll::Ready(false)
+        let limit = self.worker.state.config.size(id::CLIENT_QUERY_BUFFER_LIMIT);
+        let (mut stream, fits) = (self.stream.borrow_mut(), |input: &Vec<u8>| input.len() <= limit);
+        pin!(until_closed(self.worker, self.shared, &mut stream, self.input, fits)).poll(task)
+            != Poll::Ready(false)
     }
 }
 
@@ -142,7 +138,7 @@ impl Outlet for Socket<'_, '_> {
             return Poll::Ready(true);
         }
         // Other connections must not wait for this one's client.
-        self.entry.return_ticket();
+        self.entry.return_credit();
         let may_wait = self.read(task) && !limits::overflows(state, self.shared, unsent, unix_ms());
         limits::account(state, self.worker.stats(), self.shared, unsent + self.input.capacity());
         let has_to_end = self.shared.is_closed() || self.shared.has_flag(client_flag::FINISHES);
@@ -157,7 +153,8 @@ mod tests {
     #[test]
     fn each_byte_is_sent_once_and_in_order_however_little_the_socket_takes() {
         for len in [1, Output::SHARE_MIN] {
-            for mut room in (0..20).chain([len + 7, 2 * len + 9, 3 * len + 20]) {
+            for offered in (0..20).chain([len + 7, 2 * len + 9, 3 * len + 20]) {
+                let mut room = offered;
                 let [earlier, second, third] = ["e", "B", "c"].map(|letter| letter.repeat(len + 1));
                 let shared = |text: &str| Arc::new(text.as_bytes().to_vec());
                 let mut output = Output::default();
@@ -179,6 +176,12 @@ mod tests {
                         received.len() - before
                     });
                 }
+                let first_replies = format!("{}aA{second}{third}C", &earlier[1..]);
+                assert_eq!(
+                    received.len(),
+                    offered.min(first_replies.len()),
+                    "the socket gets all that it takes"
+                );
                 early.end(&mut output, &mut answered).expect("there were early replies");
                 output.splice(&answered.answers);
                 received.extend(output.take_bytes());

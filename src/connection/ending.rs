@@ -97,7 +97,7 @@ impl Drop for Connection {
             messages::skipped(&mut self.client, unsent, 0);
         }
         self.release_messages();
-        self.return_ticket();
+        self.return_credit();
         self.let_go();
         self.has_gone_on();
         self.worker.state.monitors.remove(&self.client.shared);

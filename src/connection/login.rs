@@ -35,11 +35,6 @@ impl Connection {
         }
     }
 
-    /// Whether its input has to wait for the users.
-    pub(super) fn awaits_users(&self) -> bool {
-        self.client.login != Login::Exempt && self.worker.state.users() == Users::Awaited
-    }
-
     pub(super) async fn await_users(&mut self) {
         let began = Instant::now();
         self.worker.state.await_users().await;

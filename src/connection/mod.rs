@@ -41,7 +41,6 @@ use crate::memory::{self, Precedence};
 use crate::os;
 use crate::persistence;
 use crate::routing::flight::Flight;
-use crate::routing::network;
 use crate::state::clients::limits;
 use crate::state::clients::{ClientShared, client_flag};
 use crate::state::memcache::watchers::Topic;
@@ -343,21 +342,9 @@ impl Connection {
                 // It lines up below. Tasks that give way would come back in another order.
                 Turn::Again if self.must_line_up() => {}
                 Turn::Again => self.worker.give_way().await,
-                Turn::Reserved if let Some(line) = self.client.request.line.take() => {
-                    turn = Box::pin(self.await_memory(line)).await;
-                    self.note_progress(turn);
-                    continue;
-                }
-                Turn::Reserved if self.awaits_users() => Box::pin(self.await_users()).await,
-                Turn::Reserved if self.client.request.fetches.are_awaited() => {
-                    Box::pin(self.await_fetches()).await
-                }
-                Turn::Reserved => {
-                    self.client.request.horizon.get_or_insert_with(|| self.worker.state.cluster.horizon());
-                    Box::pin(network::released(&self.worker.state)).await;
-                }
+                Turn::Wait => Box::pin(self.await_ticket()).await,
+                Turn::AwaitUsers => Box::pin(self.await_users()).await,
                 Turn::AwaitNodes => {
-                    self.client.request.precedence = Precedence::Behind;
                     // More input may arrive meanwhile.
                     self.client.request.horizon = None;
                     let after = self.after;
@@ -378,9 +365,6 @@ impl Connection {
             self.note_progress(turn);
         }
         self.client.request.horizon = None;
-        if turn != Turn::OnStack {
-            self.client.request.precedence = Precedence::Behind;
-        }
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked
         {
@@ -437,14 +421,14 @@ impl Connection {
             Turn::OnStack => return End::OnStack,
             Turn::Paused => self.pause(),
             Turn::Full => self.behind = Behind::Output,
-            Turn::Done | Turn::Again | Turn::Reserved | Turn::AwaitNodes => {}
+            Turn::Done | Turn::Again | Turn::Wait | Turn::AwaitUsers | Turn::AwaitNodes => {}
         }
         End::Wait
     }
 
     /// Releases the pause's hold if this `turn` shows that the held request has run.
     fn note_progress(&mut self, turn: Turn) {
-        if !matches!(turn, Turn::Again | Turn::Reserved) {
+        if !matches!(turn, Turn::Again | Turn::Wait | Turn::AwaitUsers) {
             self.has_gone_on();
         }
     }
@@ -455,7 +439,7 @@ impl Connection {
         if let Some(turn) = self.next {
             return Poll::Ready(Event::Ended(turn));
         }
-        self.return_ticket();
+        self.return_credit();
         if self.client.shared.has_mail() {
             return Poll::Ready(Event::Mail);
         }
@@ -596,6 +580,7 @@ impl Connection {
 
     fn kill(&mut self) -> Turn {
         self.client.ending = Ending::Now;
+        self.client.request.ticket = None;
         Turn::Close
     }
 

@@ -151,7 +151,7 @@ impl Connection {
     /// Takes all that the worker `to` needs to go on.
     pub(super) fn leave_for(&mut self, to: usize) -> Box<Traveller> {
         debug_assert!(self.is_at_rest() && self.flight.is_none(), "nothing is unanswered");
-        self.return_ticket();
+        self.return_credit();
         self.has_gone_on();
         let state = &self.worker.state;
         let stand_in = Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user));

@@ -8,7 +8,7 @@ use super::{
 use crate::config::id;
 use crate::engine::client::Ending;
 use crate::engine::context::RequestContext;
-use crate::memory::{self, For};
+use crate::memory::{self, For, Precedence};
 use crate::process::uptime_ns;
 use crate::state::clients::client_flag;
 use crate::store::prepared::{Loan, MIN_LENT_BYTES};
@@ -270,7 +270,15 @@ impl Connection {
         if self.client.ending == Ending::Now || self.is_over_output_limit(buffers.clock.unix_ms) {
             return self.kill();
         }
-        if !self.is_settled() {
+        let is_settled = self.is_settled();
+        // What a ticket holds back may be what the earlier requests wait for.
+        if !is_settled || !matches!(turn, Turn::Wait | Turn::OnStack) {
+            self.client.request.ticket = None;
+            if !is_settled || turn != Turn::Again {
+                self.client.request.precedence = Precedence::Behind;
+            }
+        }
+        if !is_settled {
             if self.output.len() > memory::SMALL_REPLY_BYTES {
                 let request = &mut self.client.request;
                 request
@@ -279,7 +287,7 @@ impl Connection {
             }
             // Nothing is sent meanwhile, so the client must not be taken for one that does not read.
             self.client.shared.figures.held.store(0, Ordering::Relaxed);
-            self.after = turn;
+            self.after = if turn == Turn::Wait { Turn::Again } else { turn };
             return Turn::AwaitNodes;
         }
         self.client.unconfirmed.clear();

@@ -10,10 +10,11 @@ use crate::config::features::Features;
 use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::stats::WorkerStats;
+use crate::state::sync::ticket::Ticket;
 use shoal_protocol::resp::Output;
 
 /// What the connection does after a call.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(PartialEq, Debug)]
 #[must_use]
 pub enum Flow {
     /// Continue with the next request.
@@ -24,9 +25,9 @@ pub enum Flow {
     /// Nothing was done, as a script may run for long: call again on a separate stack, where it can pause.
     OnStack,
     /// Nothing was done, as the request has to wait: for keys that a distributed transaction has locked or that are
-    /// being fetched from upstream, or for memory, the disk or another thread. Call again once the client's fetches
-    /// have ended or, without any, once locks are released.
-    Reserved,
+    /// being fetched from upstream, or for memory, the disk or another thread. Call again once the ticket is called, and
+    /// drop that only afterwards.
+    Wait(Ticket),
     /// Nothing was done, as CLIENT PAUSE holds such requests: call again after the pause.
     Paused,
     /// Send the output, then call again with the same request.

@@ -8,7 +8,6 @@ pub(crate) mod unconfirmed;
 use super::client::{Caller, ReplyMode};
 use super::context::RequestContext;
 use super::keys::Keys;
-use super::place;
 use super::run::blocking;
 use super::table::facts::Fact;
 use super::table::{self, Row};
@@ -80,9 +79,7 @@ pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
             peer.refused |=
                 peer.regions.is_some_and(|version| version != context.state.keyspace.regions_version());
         }
-        if row.only_key == 0 && peer.cover.is_some() {
-            place::end_whole(context);
-        } else if row.only_key == 0 && row.is(Fact::Watches) {
+        if row.only_key == 0 && peer.cover.is_none() && row.is(Fact::Watches) {
             // The answer to WATCH needs no record and need not wait for replicas, as the watch fails anyway after a
             // failover. But if replicas answer reads, they must have the watched version first.
             if context.state.cluster.read_leases.are_granted_in(keys.db) {

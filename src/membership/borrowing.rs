@@ -50,6 +50,7 @@ fn run(state: &Arc<State>, setup: &Setup) -> Result<(), Failure> {
     let members = Vec::from_iter(setup.members.iter().filter(|member| member.id != setup.node).cloned());
     if members.is_empty() {
         state.cluster.borrowed.note_all_asked();
+        state.snapshots.waiting.wake();
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -105,6 +106,7 @@ async fn borrow_from(state: Arc<State>, member: Member, mut untried: Option<Rc<C
             untried.set(untried.get() - 1);
             if untried.get() == 0 {
                 state.cluster.borrowed.note_all_asked();
+                state.snapshots.waiting.wake();
             }
         }
         sleep(RETRY_DELAY).await;
@@ -137,6 +139,7 @@ async fn keep_asking(state: &State, sender: &Sender) -> Result<(), Failure> {
         }
         let lease_ns = cluster.lease_time().as_nanos() as u64;
         cluster.borrowed.note_told(served.map(|(_, served)| served), lease_ns, cluster.now_ns());
+        state.snapshots.waiting.wake();
         cluster.users.wake();
         sleep(INTERVAL).await;
     }

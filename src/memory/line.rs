@@ -1,14 +1,15 @@
 //! The lines in which requests wait for memory, first come first served.
 //!
-//! A waiter has a [`Ticket`], and leaves by dropping it. Only the first one asks for memory. It is woken when a permit gives some
+//! A waiter has a [`Spot`], and leaves by dropping it. Only the first one gets memory. It is woken when a permit gives some
 //! back, and by each tick, as nobody tells when keys or buffers are freed. Those of a worker that is held up are passed over.
 
 use crate::process::uptime_ns;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 /// A waiter that has not asked so long after it was woken has a worker that is held up.
 const HELD_UP_NS: u64 = 100_000_000;
@@ -17,7 +18,7 @@ const STUCK_NS: u64 = 1_500_000_000;
 /// If not even that helps for so long, the memory will not come back.
 const HOPELESS_NS: u64 = 10_000_000_000;
 
-static QUEUES: [Queue; 3] = [const { Queue::new() }; 3];
+static QUEUES: [Queue; 4] = [const { Queue::new() }; 4];
 
 /// What a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +29,8 @@ pub(crate) enum Line {
     Hold,
     /// To have more of its input read.
     Upload,
+    /// To be tried again, for an import that has been refused. No other request stands behind these.
+    Import,
 }
 
 /// Where a request stands.
@@ -36,8 +39,8 @@ pub(crate) enum Precedence {
     /// Behind all that wait.
     #[default]
     Behind,
-    /// It is the first of this line, with the ticket of this number.
-    First(Line, u64),
+    /// It has joined this line with this number. If it has left since, it has had its turn.
+    Joined(Line, u64),
     /// It has had its turn, and need not queue if it is called again.
     Passed,
 }
@@ -60,9 +63,11 @@ impl Line {
         self.queue().has_waiters.load(SeqCst)
     }
 
-    /// Queues a request of this `worker` behind all others.
-    pub(crate) fn join(self, worker: usize) -> Ticket {
-        self.queue().join(self, worker, uptime_ns())
+    /// Queues a request of this `worker` behind all others, unless its `precedence` shows that it stands here already. The future ends
+    /// when it should ask again, and keeps its place until it is dropped.
+    pub(crate) fn join(self, worker: usize, precedence: &mut Precedence) -> impl Future<Output = ()> + use<> {
+        let spot = self.queue().join(self, worker, precedence, uptime_ns());
+        poll_fn(move |task| spot.poll_woken(task))
     }
 
     /// Lets a request try to `take` its memory, if it is its turn. `take` is told whether the line is stuck. A waiter
@@ -77,32 +82,35 @@ pub(crate) fn wake_first() {
     QUEUES.iter().for_each(|queue| queue.wake_first(uptime_ns));
 }
 
-/// A place in a line.
-pub(crate) struct Ticket {
+/// Whether any request waits for memory.
+pub(crate) fn is_awaited() -> bool {
+    QUEUES.iter().any(|queue| queue.has_waiters.load(SeqCst))
+}
+
+/// A waiter's place in a line.
+struct Spot {
     queue: &'static Queue,
-    line: Line,
     number: u64,
 }
 
-impl Ticket {
-    /// Where it stands. The `task` is woken whenever it is the first and should ask.
-    pub(crate) fn precedence(&self, task: &Context<'_>) -> Precedence {
-        self.precedence_at(task, uptime_ns())
-    }
-
-    fn precedence_at(&self, task: &Context<'_>, now_ns: u64) -> Precedence {
+impl Spot {
+    fn poll_woken(&self, task: &Context<'_>) -> Poll<()> {
         let inner = &mut *self.queue.inner.lock();
-        let Some(own) = inner.waiters.get_mut(&self.number) else { return Precedence::Passed };
+        let Some(own) = inner.waiters.get_mut(&self.number) else { return Poll::Ready(()) };
         own.waker.clone_from(task.waker());
-        own.woken_ns = None;
-        let is_first = inner.first(now_ns).is_some_and(|(number, _)| number == self.number);
-        if is_first { Precedence::First(self.line, self.number) } else { Precedence::Behind }
+        if own.woken_ns.take().is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Spot {
     fn drop(&mut self) {
-        self.queue.leave(self.number, uptime_ns());
+        let is_last = self.queue.inner.lock().waiters.get_mut(&self.number).is_some_and(|own| {
+            own.spots -= 1;
+            own.spots == 0
+        });
+        if is_last {
+            self.queue.leave(self.number, uptime_ns());
+        }
     }
 }
 
@@ -112,9 +120,9 @@ struct Queue {
 }
 
 struct Inner {
-    /// By the numbers of their tickets.
+    /// By their numbers.
     waiters: BTreeMap<u64, Waiter>,
-    tickets: u64,
+    joined: u64,
     /// When the last waiter got its memory.
     moved_ns: u64,
 }
@@ -122,6 +130,8 @@ struct Inner {
 struct Waiter {
     waker: Waker,
     worker: usize,
+    /// A request that has to wait on gets its next spot before it drops the last.
+    spots: usize,
     since_ns: u64,
     /// When it was woken, unless it has run since.
     woken_ns: Option<u64>,
@@ -141,17 +151,27 @@ impl Inner {
 
 impl Queue {
     const fn new() -> Queue {
-        let inner = Inner { waiters: BTreeMap::new(), tickets: 0, moved_ns: 0 };
+        let inner = Inner { waiters: BTreeMap::new(), joined: 0, moved_ns: 0 };
         Queue { has_waiters: AtomicBool::new(false), inner: Mutex::new(inner) }
     }
 
-    fn join(&'static self, line: Line, worker: usize, now_ns: u64) -> Ticket {
+    fn join(&'static self, line: Line, worker: usize, precedence: &mut Precedence, now_ns: u64) -> Spot {
         let inner = &mut *self.inner.lock();
-        inner.tickets += 1;
-        let waiter = Waiter { waker: Waker::noop().clone(), worker, since_ns: now_ns, woken_ns: None };
-        inner.waiters.insert(inner.tickets, waiter);
+        if let Precedence::Joined(own, number) = *precedence
+            && own == line
+            && let Some(waiter) = inner.waiters.get_mut(&number)
+        {
+            waiter.spots += 1;
+            return Spot { queue: self, number };
+        }
+        inner.joined += 1;
+        // Memory that was given back since it has asked has woken nobody.
+        let woken_ns = inner.waiters.is_empty().then_some(now_ns);
+        let waiter = Waiter { waker: Waker::noop().clone(), worker, spots: 1, since_ns: now_ns, woken_ns };
+        inner.waiters.insert(inner.joined, waiter);
         self.has_waiters.store(true, SeqCst);
-        Ticket { queue: self, line, number: inner.tickets }
+        *precedence = Precedence::Joined(line, inner.joined);
+        Spot { queue: self, number: inner.joined }
     }
 
     fn leave(&self, number: u64, now_ns: u64) {
@@ -173,20 +193,26 @@ impl Queue {
         now_ns: u64,
         take: impl FnOnce(bool) -> bool,
     ) -> Verdict {
-        let ticket = match *precedence {
+        let (mut own, mut still_ns) = (None, 0);
+        match *precedence {
             Precedence::Behind if self.has_waiters.load(SeqCst) => return Verdict::Wait,
-            Precedence::First(own, number) if own == line => Some(number),
-            _ => None,
-        };
-        let still_since_ns = ticket.and_then(|number| {
-            let inner = self.inner.lock();
-            Some(inner.waiters.get(&number)?.since_ns.max(inner.moved_ns))
-        });
-        let still_ns = still_since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+            Precedence::Joined(joined, number) if joined == line => {
+                let inner = &mut *self.inner.lock();
+                if let Some(waiter) = inner.waiters.get_mut(&number) {
+                    waiter.woken_ns = None;
+                    (own, still_ns) =
+                        (Some(number), now_ns.saturating_sub(waiter.since_ns.max(inner.moved_ns)));
+                    if inner.first(now_ns).is_none_or(|(first, _)| first != number) {
+                        return Verdict::Wait;
+                    }
+                }
+            }
+            _ => {}
+        }
         if !take(still_ns > STUCK_NS) {
             return if still_ns > HOPELESS_NS { Verdict::Never } else { Verdict::Wait };
         }
-        if let Some(number) = ticket {
+        if let Some(number) = own {
             self.inner.lock().moved_ns = now_ns;
             self.leave(number, now_ns);
             *precedence = Precedence::Passed;
@@ -209,83 +235,75 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use super::Verdict::{Admitted, Never, Wait};
     use super::*;
-    use std::sync::Arc;
-    use std::task::Wake;
 
     const MS: u64 = 1_000_000;
 
-    #[derive(Default)]
-    struct Woken(AtomicBool);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, SeqCst);
-        }
+    fn join(queue: &'static Queue, worker: usize) -> Spot {
+        queue.join(Line::Book, worker, &mut Precedence::Behind, 0)
     }
 
-    impl Woken {
-        /// Whether the task of `ticket` was woken since the last call, and where it stands at this time.
-        fn poll(self: &Arc<Self>, ticket: &Ticket, ms: u64) -> (bool, Precedence) {
-            let waker = Waker::from(Arc::clone(self));
-            (self.0.swap(false, SeqCst), ticket.precedence_at(&Context::from_waker(&waker), ms * MS))
-        }
+    /// Whether its task was woken since it has last run.
+    fn was_woken(spot: &Spot) -> bool {
+        spot.poll_woken(&Context::from_waker(Waker::noop())).is_ready()
     }
 
-    fn ask(queue: &Queue, mut precedence: Precedence, ms: u64, take: fn(bool) -> bool) -> Verdict {
-        queue.ask(Line::Book, &mut precedence, ms * MS, take)
-    }
-
-    fn first(ticket: &Ticket) -> Precedence {
-        Precedence::First(Line::Book, ticket.number)
+    fn ask(spot: &Spot, ms: u64, take: fn(bool) -> bool) -> Verdict {
+        spot.queue.ask(Line::Book, &mut Precedence::Joined(Line::Book, spot.number), ms * MS, take)
     }
 
     #[test]
     fn a_waiter_is_woken_when_those_before_it_have_left_and_no_newcomer_overtakes_it() {
         static QUEUE: Queue = Queue::new();
-        let ask = |precedence| ask(&QUEUE, precedence, 0, |_| true);
-        let ([one, two, three], task) =
-            ([(); 3].map(|()| QUEUE.join(Line::Book, 0, 0)), Arc::<Woken>::default());
-        assert_eq!(task.poll(&three, 0), (false, Precedence::Behind));
-        assert_eq!([Precedence::Behind, Precedence::Passed].map(ask), [Verdict::Wait, Verdict::Admitted]);
+        let arrive = |mut precedence| QUEUE.ask(Line::Book, &mut precedence, 0, |_| true);
+        let [one, two, three] = [(); 3].map(|()| join(&QUEUE, 0));
+        assert_eq!([&one, &three].map(was_woken), [true, false]);
+        assert_eq!([Precedence::Behind, Precedence::Passed].map(arrive), [Wait, Admitted]);
         QUEUE.leave(two.number, 0);
-        assert_eq!(task.poll(&three, 0), (false, Precedence::Behind));
-        assert_eq!(ask(first(&one)), Verdict::Admitted);
-        assert_eq!(task.poll(&three, 0), (true, first(&three)));
-        assert_eq!(ask(Precedence::Behind), Verdict::Wait);
+        assert_eq!((was_woken(&three), ask(&three, 0, |_| true)), (false, Wait));
+        assert_eq!(ask(&one, 0, |_| true), Admitted);
+        assert!(was_woken(&three));
+        assert_eq!(arrive(Precedence::Behind), Wait);
         drop(three);
-        assert_eq!(ask(Precedence::Behind), Verdict::Admitted);
+        assert_eq!(arrive(Precedence::Behind), Admitted);
+    }
+
+    #[test]
+    fn a_waiter_keeps_its_place_from_one_wait_to_the_next() {
+        static QUEUE: Queue = Queue::new();
+        let [one, two] = [(); 2].map(|()| join(&QUEUE, 0));
+        let again = QUEUE.join(Line::Book, 0, &mut Precedence::Joined(Line::Book, one.number), 0);
+        drop(one);
+        assert_eq!([&two, &again].map(|spot| ask(spot, 0, |_| true)), [Wait, Admitted]);
     }
 
     #[test]
     fn a_worker_that_is_held_up_holds_up_no_other_and_keeps_its_place() {
         static QUEUE: Queue = Queue::new();
-        let ([one, _two, other], task) =
-            ([0, 0, 1].map(|worker| QUEUE.join(Line::Book, worker, 0)), Arc::<Woken>::default());
-        task.poll(&other, 0);
-        QUEUE.wake_first(|| 0);
+        let [one, _two, other] = [0, 0, 1].map(|worker| join(&QUEUE, worker));
         QUEUE.wake_first(|| 50 * MS);
-        assert_eq!(task.poll(&other, 50), (false, Precedence::Behind));
+        assert_eq!((was_woken(&other), ask(&other, 50, |_| true)), (false, Wait));
         QUEUE.wake_first(|| 150 * MS);
-        assert_eq!(task.poll(&other, 150), (true, first(&other)));
-        assert_eq!(Arc::<Woken>::default().poll(&one, 200).1, first(&one));
+        assert_eq!((was_woken(&other), ask(&other, 150, |_| true)), (true, Admitted));
+        assert_eq!(ask(&one, 200, |_| true), Admitted);
     }
 
     #[test]
     fn a_stuck_line_admits_one_request_at_a_time() {
         static QUEUE: Queue = Queue::new();
-        let [one, two] = [(); 2].map(|()| QUEUE.join(Line::Book, 0, 0));
+        let [one, two] = [(); 2].map(|()| join(&QUEUE, 0));
         let verdicts = [(&one, 1000), (&one, 2000), (&two, 2001), (&two, 4000)]
-            .map(|(ticket, ms)| ask(&QUEUE, first(ticket), ms, |is_stuck| is_stuck));
-        assert_eq!(verdicts, [Verdict::Wait, Verdict::Admitted, Verdict::Wait, Verdict::Admitted]);
+            .map(|(spot, ms)| ask(spot, ms, |is_stuck| is_stuck));
+        assert_eq!(verdicts, [Wait, Admitted, Wait, Admitted]);
     }
 
     #[test]
     fn a_request_is_not_refused_while_the_line_moves() {
         static QUEUE: Queue = Queue::new();
-        let [one, two] = [(); 2].map(|()| QUEUE.join(Line::Book, 0, 0));
-        assert_eq!(ask(&QUEUE, first(&one), 59_000, |_| true), Verdict::Admitted);
-        assert_eq!(ask(&QUEUE, first(&two), 60_000, |_| false), Verdict::Wait);
-        assert_eq!(ask(&QUEUE, first(&two), 70_000, |_| false), Verdict::Never);
+        let [one, two] = [(); 2].map(|()| join(&QUEUE, 0));
+        assert_eq!(ask(&one, 59_000, |_| true), Admitted);
+        assert_eq!(ask(&two, 60_000, |_| false), Wait);
+        assert_eq!(ask(&two, 70_000, |_| false), Never);
     }
 }

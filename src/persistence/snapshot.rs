@@ -8,6 +8,7 @@ use super::settings;
 use crate::command::script::function;
 use crate::config::cache::MAX_CACHES;
 use crate::config::id;
+use crate::engine::admit::disk::WRITE_ABSENCE;
 use crate::memory::{self, For};
 use crate::state::caches::bit;
 use crate::state::export::Dialect;
@@ -43,8 +44,6 @@ const FEW_PARTITIONS: usize = 4;
 /// A write that has no room to encode a large value waits for the disk, but only this long for anything else.
 const MAX_HOLD_UP: Duration = Duration::from_secs(5);
 const NO_ROOM: &str = "there is no memory for a copy of a large value that has changed before it was saved, or of the groups of a stream";
-/// Such a write tries again all the time. After this long without that, its client is gone.
-const WRITE_ABSENCE_NS: u64 = 1_000_000_000;
 
 /// The name and the value of a field.
 pub(crate) type Aux = (Vec<u8>, Vec<u8>);
@@ -259,6 +258,9 @@ impl<'a> Snapshot<'a> {
                 break;
             }
         }
+        if !snapshots.are_behind() {
+            snapshots.waiting.wake();
+        }
         let mut status = snapshots.status();
         let saved = status.keys_total - self.outbox.left();
         self.delay = Duration::from_micros((delay_us * (saved - status.keys_saved)) as u64);
@@ -269,12 +271,13 @@ impl<'a> Snapshot<'a> {
     /// Notes that nothing could be saved for this `time`. The snapshot is given up before that holds up a write for long.
     pub(super) fn note_standstill(&self, time: Duration) {
         let waited_ns = self.state.snapshots.write_waited_ns.load(Ordering::Relaxed);
-        let is_there = crate::process::uptime_ns() < waited_ns + WRITE_ABSENCE_NS;
+        let is_there = crate::process::uptime_ns() < waited_ns + WRITE_ABSENCE.as_nanos() as u64;
         let is_awaited = (self.outbox.holds_up_write() && is_there) || self.state.snapshots.are_behind();
         let held_up = if is_awaited { self.held_up.get() + time } else { Duration::ZERO };
         self.held_up.set(held_up);
         if held_up > MAX_HOLD_UP {
             self.outbox.give_up();
+            self.state.snapshots.waiting.wake();
         }
     }
 

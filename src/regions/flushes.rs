@@ -63,7 +63,6 @@ pub(super) async fn release(net: &Net, revision: u64) {
         within(net, CUT_OFF_TIMEOUT, ruling_out).await;
     }
     state.regions.flushes.release();
-    state.cluster.note_release();
 }
 
 /// Waits until this node has applied a table newer than `revision`.

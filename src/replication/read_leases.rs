@@ -170,6 +170,7 @@ impl Copies<'_> {
                 lease.renew(grant, last.map(|last| last.sequence), asked_ns, now_ns);
             }
         });
+        self.state.cluster.read_leases.reported.wake();
     }
 
     /// Drops all leases. An expired lease must not stay, because only a read that finds none restarts the renewals.

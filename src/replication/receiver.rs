@@ -254,12 +254,8 @@ impl Applier {
                 && let Record::Entry(head) = record
                 && let Some((db, key)) = effect::first_key(effects)
             {
-                while let Some(delay) = saves_key(state, head.partition, db, hash(key)) {
-                    if delay.is_zero() {
-                        tokio::task::yield_now().await;
-                    } else {
-                        tokio::time::sleep(delay).await;
-                    }
+                while let Some(pause) = saves_key(state, head.partition, db, hash(key)) {
+                    pause.pass().await;
                 }
             }
             loop {

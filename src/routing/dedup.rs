@@ -58,12 +58,13 @@ pub(crate) fn recall(
             .any(|member| belongs_to(attempt.request, member.incarnation))
     };
     let is_kept = u64::from(again.age_ms) * 1_000_000 <= FORGET_NS / 2 || is_named();
+    let disk = state.snapshots.waiting.wakes();
     match replication.completions.find(attempt, again.first_known.filter(|_| is_kept)) {
         // The answer depends on a log entry that cannot be synced here. Only a node that takes over can confirm it.
         Found::Answer(_) if state.log.is_failing() && state.log.confirms() => {
             match obstacle_to_writes(state, [again.partition].into_iter().collect()) {
                 Some(Obstacle::Unsaved(_)) => Err(Forgotten),
-                _ => Ok(Some(Flow::Reserved)),
+                _ => Ok(Some(Flow::Wait(disk.ticket()))),
             }
         }
         Found::Answer(answer) => {

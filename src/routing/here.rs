@@ -1,7 +1,6 @@
 //! Runs a part of a forwarded request on the client's own node, as if another node had sent it.
 
 use super::dedup::{Again, Forgotten, recall};
-use super::network;
 use super::{Run, proto, why_refused};
 use crate::cluster::link::CallError;
 use crate::engine::client::{Caller, Client, Multi, Peer};
@@ -49,6 +48,9 @@ pub(super) async fn run_here(
     run: Run,
 ) -> Result<Vec<u8>, CallError> {
     let mut local = LocalRun::new(worker, connection, request, part);
+    let is_needless =
+        || connection.shared.has_given_up() || (connection.shared.has_withdrawn() && part.is_attempt());
+    let mut ticket;
     loop {
         let mut flow =
             local.try_once(worker, run.attempt, run.again(part)).map_err(|Forgotten| refusal(FORGOTTEN))?;
@@ -67,19 +69,18 @@ pub(super) async fn run_here(
         if flow == Flow::Next || local.proxy.is_refused() {
             break;
         }
-        if connection.shared.has_given_up() || (connection.shared.has_withdrawn() && part.is_attempt()) {
+        if is_needless() {
             return Err(CallError::Full);
         }
-        let in_flight = &mut local.proxy.request;
-        match flow {
-            Flow::Reserved if in_flight.fetches.are_awaited() => in_flight.fetches.ended().await,
-            Flow::Reserved => {
-                // Keep the horizon of the first attempt, so that later ordered transactions cannot starve this part.
-                in_flight.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
-                network::released(&worker.state).await;
-            }
-            _ => worker.give_way().await,
-        }
+        ticket = worker.ticket_for(flow);
+        let Some(ticket) = &mut ticket else {
+            worker.give_way().await;
+            continue;
+        };
+        // Keep the horizon of the first attempt, so that later ordered transactions cannot starve this part.
+        local.proxy.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
+        worker.wait_unless(ticket, |_| is_needless()).await;
+        local.proxy.request.fetches.have_ended();
     }
     let LocalAnswer { bytes, report, conditions } = local.end(worker)?;
     if !connection.conditions.lease.is_due {

@@ -37,12 +37,6 @@ pub(crate) async fn answer(worker: &Rc<Worker>, sender: &Sender, ask: Ask) -> An
     }
 }
 
-/// Waits until a transaction releases a partition, or for a moment.
-pub(crate) async fn released(state: &State) {
-    let seen = state.cluster.watch_releases();
-    let _ = tokio::time::timeout(participant::RETRY_DELAY, state.cluster.released(seen)).await;
-}
-
 /// Ready once this node has had no lease for as long as a request may wait: it would not hear that another has failed.
 async fn is_cut_off(state: &State) {
     let mut in_touch = Instant::now();

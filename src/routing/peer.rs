@@ -31,6 +31,7 @@ use crate::state::State;
 use crate::state::cluster::LeaseCheck;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Ask, WaitId, encode};
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
@@ -50,13 +51,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// What has become of a request that was tried.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq)]
 #[must_use]
 enum Tried {
     /// It is answered or refused, or another task will answer it.
     Done,
-    /// It has to be tried again.
-    Waits,
+    /// It has to be tried again, once this ticket is called or else after others have run.
+    Waits(Option<Ticket>),
 }
 
 /// Why a request is not run.
@@ -123,9 +124,6 @@ pub(crate) struct Peer {
     /// Whether recent requests were slow or had long answers. Only then does [`Peer::puts_off`] check whether a request
     /// has to let others run first (`worker/line.rs`).
     is_strained: bool,
-    /// Whether the last request could not run because a distributed transaction holds its keys, or because
-    /// clients are paused.
-    is_held_up: bool,
     /// The bytes of the answers so far. `bundled.rs` resets it, and uses it to limit the work of one turn.
     answered_bytes: usize,
     /// Whether the clock has been read for the current batch of requests.
@@ -161,7 +159,6 @@ impl Peer {
             running: HashSet::new(),
             must_yield: None,
             is_strained: false,
-            is_held_up: false,
             answered_bytes: 0,
             is_begun: false,
             lease: LeaseCheck::default(),
@@ -176,11 +173,15 @@ impl Peer {
     pub(crate) fn take(this: &Rc<RefCell<Peer>>, sender: &Sender, frame: Frame) {
         let mut peer = this.borrow_mut();
         let client = RequestHeader::client_of(&frame.payload);
-        if peer.is_waiting(client)
-            || peer.with_fetches(client, |peer| peer.handle(this, sender, &frame)) == Tried::Waits
-        {
-            peer.queue(this, client, sender, frame);
+        if let Tried::Waits(ticket) = peer.try_in_order(client, |peer| peer.handle(this, sender, &frame)) {
+            peer.queue(this, client, sender, frame, ticket);
         }
+    }
+
+    /// Has `handle` try a request of the peer's connection `client`, unless an earlier one is unfinished.
+    #[inline]
+    fn try_in_order(&mut self, client: u64, handle: impl FnOnce(&mut Peer) -> Tried) -> Tried {
+        if self.is_waiting(client) { Tried::Waits(None) } else { self.with_fetches(client, handle) }
     }
 
     /// Whether an earlier request of the peer's connection `client` is unfinished, and later ones have to wait for it.
@@ -208,15 +209,21 @@ impl Peer {
         bytes: &[u8],
         found: Option<Next>,
     ) -> Tried {
-        if self.is_strained && self.puts_off(sender, header, bytes) {
-            return Tried::Waits;
+        if self.is_strained {
+            // Answers must leave before more are made.
+            if crate::memory::is_backed_up(sender.unsent_bytes() + self.held.bytes()) {
+                return Tried::Waits(Some(Ticket::new(sender.next_write())));
+            }
+            if self.puts_off(header, bytes) {
+                return Tried::Waits(None);
+            }
         }
         if !self.progress.is_empty() {
             self.client.request.progress = self.progress.remove(&id);
         }
         let tried = self.run_slice(this, sender, id, header, bytes, found);
         if let Some(progress) = self.client.request.progress.take()
-            && tried == Tried::Waits
+            && tried != Tried::Done
         {
             self.progress.insert(id, progress);
         }
@@ -229,12 +236,7 @@ impl Peer {
 
     /// Whether a request with these `bytes` has to let others run first.
     #[cold]
-    fn puts_off(&mut self, sender: &Sender, header: &RequestHeader, bytes: &[u8]) -> bool {
-        // Answers must leave before more are made.
-        if crate::memory::is_backed_up(sender.unsent_bytes() + self.held.bytes()) {
-            self.is_held_up = true;
-            return true;
-        }
+    fn puts_off(&mut self, header: &RequestHeader, bytes: &[u8]) -> bool {
         let is_put_off = self.must_yield.take() == Some(header.client)
             || (header.kind != Kind::Memcached && self.worker.puts_off(bytes));
         self.is_strained = is_put_off || engine::run::strain::is_break_due();
@@ -309,7 +311,6 @@ impl Peer {
         self.answered_bytes += self.out.len();
         self.relayed.add(self.out.len());
         self.is_strained |= self.out.len() >= Output::SHARE_MIN;
-        self.is_held_up = matches!(flow, Flow::Reserved | Flow::Paused);
         if self.client.bars_followers() {
             self.note_refused(asker);
         }
@@ -381,13 +382,14 @@ impl Peer {
             if let Some(peer) = this.upgrade() {
                 let mut peer = peer.borrow_mut();
                 peer.running.remove(&asker);
+                peer.backlog.wake();
                 if client.bars_followers() {
                     peer.note_refused(asker);
                 }
             }
             let mut held = Held::default();
             if !worker.state.cluster.has_lease_since(lease_epoch)
-                || conclude(&worker, &sender, id, &mut client, &mut out, flow, &mut held) == Tried::Waits
+                || conclude(&worker, &sender, id, &mut client, &mut out, flow, &mut held) != Tried::Done
             {
                 sender.lose(id);
             }
@@ -427,7 +429,7 @@ impl Peer {
 
     /// Cleans up after the link has ended: cancels everything that waits.
     pub(crate) fn leave(&mut self) {
-        self.backlog = Backlog::default();
+        self.backlog.clear();
         self.progress.clear();
         self.fetches.clear();
         std::mem::take(&mut self.guests)
@@ -500,7 +502,7 @@ fn conclude(
     }
     if flow != Flow::Next {
         out.clear();
-        return Tried::Waits;
+        return Tried::Waits(worker.ticket_for(flow));
     }
     worker.stats().reported.add(1);
     let mut waits = std::mem::take(&mut client.conditions.waits);

@@ -77,9 +77,6 @@ pub struct Cluster {
     lease: Lease,
     /// The leases under which replicas answer reads.
     pub read_leases: ReadLeases,
-    /// How often distributed transactions released locks while a request waited for that.
-    releases: EventCount,
-    is_release_awaited: AtomicBool,
     /// Distributed transactions that wait for locks here.
     pub(crate) reserving: Queue,
     /// The clock that orders distributed transactions.
@@ -212,7 +209,7 @@ pub(crate) type Recovery = Box<dyn FnOnce(Result<String, String>) + Send>;
 pub(crate) enum Route {
     /// On this node.
     Here,
-    /// On this node, once a distributed transaction has released the keys.
+    /// On this node, once its misfiled partitions have been refiled.
     Reserved,
     /// On another node.
     At(NodeId),
@@ -494,33 +491,9 @@ impl Cluster {
         self.founded.swap(false, Ordering::AcqRel)
     }
 
-    /// Has the next release of locks reported, and returns the count to pass to [`Cluster::released`]. A caller that
-    /// holds a partition misses no release in it.
-    pub(crate) fn watch_releases(&self) -> u64 {
-        // In this order, whoever clears the flag raises the count above the one that is returned.
-        let seen = self.releases.get();
-        self.is_release_awaited.swap(true, Ordering::AcqRel);
-        seen
-    }
-
     /// No ordered transaction above this place has run anywhere: see `state/transaction/order.rs`.
     pub(crate) fn horizon(&self) -> Place {
         self.sequencer.horizon(self.version())
-    }
-
-    /// Reports that a distributed transaction released locks.
-    pub(crate) fn note_release(&self) {
-        // Usually nobody waits, and then nothing is written.
-        if self.is_release_awaited.load(Ordering::Acquire)
-            && self.is_release_awaited.swap(false, Ordering::AcqRel)
-        {
-            self.releases.increase();
-        }
-    }
-
-    /// Ready once a partition was released since the count was `seen`.
-    pub(crate) async fn released(&self, seen: u64) {
-        self.releases.wait_for(|releases| releases != seen).await;
     }
 
     /// Members that may be gone although the map does not say so. Without a lease, a node receives no newer
@@ -634,19 +607,6 @@ mod tests {
         assert_eq!([at(second), at(2 * second - 1), at(2 * second)], [1, 1, 0]);
         cluster.contact.reached(2);
         assert_eq!([cluster.lost().len(), at(3 * second)], [0, 1]);
-    }
-
-    #[test]
-    fn a_release_is_reported_only_if_a_request_waits() {
-        let cluster = Cluster::default();
-        let mut task = Context::from_waker(std::task::Waker::noop());
-        cluster.note_release();
-        let mut released = std::pin::pin!(cluster.released(cluster.watch_releases()));
-        assert!(released.as_mut().poll(&mut task).is_pending());
-        cluster.note_release();
-        assert!(released.as_mut().poll(&mut task).is_ready());
-        cluster.note_release();
-        assert_eq!(cluster.releases.get(), 1);
     }
 
     #[test]

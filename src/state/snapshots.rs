@@ -4,6 +4,7 @@
 use super::export::Dialect;
 use super::sync::event_count::EventCount;
 use crate::config::features::{Features, Switches};
+use crate::state::sync::ticket::{Holds, WaitQueue};
 use crate::state::sync::turns::Turns;
 use bytes::Bytes;
 use crossbeam::channel::Sender;
@@ -227,6 +228,10 @@ pub(crate) struct Snapshots {
     pub(crate) write_waited_ns: AtomicU64,
     /// Counts the changes of the conditions.
     changes: EventCount,
+    /// The requests that wait for the disk, the loading, or the end of [`Condition::Held`].
+    pub(crate) waiting: WaitQueue,
+    /// The writes that wait for a request which encodes their value.
+    pub(crate) delayed_writes: Mutex<Holds>,
     /// The number of [`DumpNotice`]s.
     dumps: Arc<Mutex<usize>>,
 }
@@ -280,6 +285,7 @@ impl Snapshots {
     pub(crate) fn set(&self, condition: Condition, holds: bool) -> bool {
         let has_held = self.switches.set(Features(condition as u32), holds);
         self.changes.increase();
+        self.waiting.wake();
         has_held
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod lock;
 pub(crate) mod mailbox;
 pub(crate) mod queue;
 pub(crate) mod read_mostly;
+pub(crate) mod ticket;
 pub(crate) mod turns;
 pub mod worker;
 

@@ -24,7 +24,7 @@ pub(crate) use compression::{Compressor, Savings};
 pub(crate) use defrag::Visit;
 pub(crate) use dumping::Dumping;
 pub(crate) use index::Query;
-pub(crate) use ready::{Ready, Shelf};
+pub(crate) use ready::{ABSENCE_NS, Ready, Shelf};
 
 use super::attachment::{Attachment, Tags};
 mod meter;

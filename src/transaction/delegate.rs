@@ -60,7 +60,7 @@ pub(super) async fn run(net: &Net, delegation: Delegation) -> Answer {
         let Some(claim) = claim.filter(|claim| matches!(claim.stage, Stage::Open)) else {
             return Answer::Elsewhere;
         };
-        claim.stage = Stage::Running;
+        claim.enter(Stage::Running);
     }
     let user =
         delegation.user.as_ref().map_or_else(|| Arc::clone(state.acl.peer()), |name| user_named(state, name));

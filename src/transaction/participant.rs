@@ -35,14 +35,12 @@ use crate::state::pubsub::census::{Census, Query};
 use crate::state::regions::RegionRequest;
 use crate::state::replication::{Haste, Waits};
 use crate::state::transaction::regions::Usage;
-use crate::state::transaction::{Answer, Ask};
+use crate::state::transaction::{Answer, Ask, DeferredKeys};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Output;
 use std::future::poll_fn;
 use std::time::Duration;
 
-/// Delay before a locked key or a paused partition is tried again, unless a release is reported earlier.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// How long a commit that no client waits for may wait for other replication traffic to travel with.
 const FINISH_INTERVAL: Duration = Duration::from_millis(5);
 /// How often the lease is checked while an answer waits for replicas.
@@ -147,11 +145,10 @@ pub(super) async fn enter(net: &Net, partitions: PartitionSet) -> Held<'_> {
             net.give_way().await;
             continue;
         };
-        if held.iter().all(|(_, partition)| !partition.is_paused) {
-            return held;
-        }
+        let paused = held.iter().find(|(_, partition)| partition.is_paused);
+        let Some(mut ticket) = paused.map(|(_, partition)| partition.unsettled.ticket()) else { return held };
         drop(held);
-        net.sleep(RETRY_DELAY).await;
+        ticket.called().await;
     }
 }
 
@@ -172,8 +169,8 @@ pub(super) struct Response<'n> {
     pub(super) waits: Waits,
     /// Keys whose blocked clients must be served.
     pub(super) ready: Vec<DbKey>,
-    /// Whether locks were released, so that waiting requests must be woken.
-    has_released: bool,
+    /// What keeps new transactions off those keys until then.
+    deferred: Vec<DeferredKeys>,
     /// Whether a client's reply waits for this commit, so that it must not be delayed for batching.
     is_awaited: bool,
     /// Whether the answer waits until the disk has what is [replicated](Response::replicate), whatever `appendfsync` says.
@@ -188,7 +185,7 @@ impl<'n> Response<'n> {
             net,
             waits: Waits::default(),
             ready: Vec::new(),
-            has_released: false,
+            deferred: Vec::new(),
             is_awaited: false,
             syncs: true,
             lease_epoch,
@@ -202,9 +199,8 @@ impl<'n> Response<'n> {
     /// Notes that keys of `partition` may have become free.
     pub(super) fn note_release(&mut self, partition: &mut Partition) {
         if partition.ledger().is_some() {
-            self.ready.extend(std::mem::take(&mut partition.ledger_mut().deferred));
+            partition.ledger_mut().deferred.take(&mut self.ready, &mut self.deferred);
         }
-        self.has_released = true;
     }
 
     /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas have it.
@@ -251,12 +247,10 @@ impl<'n> Response<'n> {
         partition.add_unconfirmed(&mut self.waits);
     }
 
-    /// Serves the blocked clients, and wakes the requests that wait for locks.
+    /// Serves the blocked clients.
     pub(super) fn wake(&mut self) {
         self.net.worker().serve(std::mem::take(&mut self.ready));
-        if std::mem::take(&mut self.has_released) {
-            self.state().cluster.note_release();
-        }
+        self.deferred.clear();
     }
 
     /// Returns `answer` once the replicas have acknowledged all `waits`; [`Answer::Unknown`] if they do not, or the

@@ -239,13 +239,8 @@ async fn carry_out(state: Arc<State>, job: Job, notices: Notices) {
             counts.misses.add(matches!(outcome, Outcome::Missing).into());
             counts.fetch_errors.add(matches!(outcome, Outcome::Failed(_)).into());
             fetch.end(outcome);
-            // Wakes the forwarded requests that wait for this fetch.
-            state.cluster.note_release();
         }
-        Job::List(asked) => {
-            asked.end(listing::list(&state, asked).await);
-            state.cluster.note_release();
-        }
+        Job::List(asked) => asked.end(listing::list(&state, asked).await),
         Job::Flush { flush, promise } => {
             let failed_at = flush::flush(&state, flush, &notices).await;
             if !failed_at.is_empty() {

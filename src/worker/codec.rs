@@ -7,6 +7,7 @@ use super::prefetch::Ahead;
 use super::run_memcache::Reader;
 use super::{run_memcache, run_resp};
 use crate::engine::admit::users;
+use crate::engine::client::Client;
 use crate::engine::context::{Flow, RequestContext};
 use shoal_protocol::resp::RequestParser;
 
@@ -32,8 +33,10 @@ pub(crate) enum Turn {
     Done,
     /// There is more to run, after others had their turn.
     Again,
-    /// There is more to run, once a distributed transaction releases locks, fetches have ended, or the users are known.
-    Reserved,
+    /// There is more to run, once the ticket of the client's request is called.
+    Wait,
+    /// There is more to run, once the users are known.
+    AwaitUsers,
     /// There is more to run, after the output has been sent.
     Full,
     /// There is more to run, once CLIENT PAUSE is over.
@@ -46,13 +49,17 @@ pub(crate) enum Turn {
     Close,
 }
 
-impl From<Flow> for Turn {
-    fn from(flow: Flow) -> Turn {
+impl Turn {
+    /// The end of a turn whose last request has ended with this `flow`. Its ticket is left with the `client`.
+    pub(super) fn after(flow: Flow, client: &mut Client) -> Turn {
         match flow {
             Flow::Next => Turn::Done,
             Flow::Contended => Turn::Again,
             Flow::OnStack => Turn::OnStack,
-            Flow::Reserved => Turn::Reserved,
+            Flow::Wait(ticket) => {
+                client.request.ticket = Some(ticket);
+                Turn::Wait
+            }
             Flow::Paused => Turn::Paused,
             Flow::Full => Turn::Full,
         }
@@ -124,7 +131,7 @@ impl Codec {
     #[inline]
     pub(crate) fn run(&mut self, context: &mut RequestContext, ahead: &mut Ahead) -> (usize, Turn) {
         if !users::admit(context) {
-            return (0, Turn::Reserved);
+            return (0, Turn::AwaitUsers);
         }
         match self {
             Codec::Resp(parser) => run_resp::run(context, parser, ahead),

@@ -1,6 +1,5 @@
 //! A worker: one thread with its own runtime, its connections, and the housekeeping of its partitions.
 
-mod budget;
 pub(crate) mod codec;
 pub(crate) mod cursors;
 pub(crate) mod defrag;
@@ -14,6 +13,7 @@ pub(crate) mod run_memcache;
 pub(crate) mod run_resp;
 pub(crate) mod tasks;
 pub mod tick;
+mod waiting;
 
 use crate::cluster::link::{Connection, Link, LinkError, Sender};
 use crate::cluster::metadata::NodeId;

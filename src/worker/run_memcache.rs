@@ -85,7 +85,7 @@ pub(crate) fn run_one(context: &mut RequestContext, bytes: &[u8]) -> Flow {
     }
     match turn {
         Turn::Done | Turn::Close => Flow::Next,
-        Turn::Reserved => Flow::Reserved,
+        Turn::Wait => Flow::Wait(context.client.request.ticket.take().expect("such a turn leaves one")),
         _ => Flow::Contended,
     }
 }
@@ -128,7 +128,7 @@ fn run_text(
                     }
                     unfinished => {
                         *parser = before;
-                        return (consumed, unfinished.into());
+                        return (consumed, Turn::after(unfinished, context.client));
                     }
                 }
             }
@@ -175,7 +175,7 @@ fn run_binary(
                     }
                     unfinished => {
                         *parser = before;
-                        return (consumed, unfinished.into());
+                        return (consumed, Turn::after(unfinished, context.client));
                     }
                 }
             }

@@ -53,7 +53,7 @@ pub(crate) fn run(
         };
         match flow {
             Flow::Next => {}
-            unfinished => return (consumed, unfinished.into()),
+            unfinished => return (consumed, Turn::after(unfinished, context.client)),
         }
         consumed = request.end;
         context.client.stopwatch.add_request();

@@ -49,7 +49,10 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         memcache::flush_due(state, worker.stats());
         free_spare_undo_logs();
         // Each worker does this, as any other may be held up.
-        crate::memory::wake_first();
+        if crate::memory::is_awaited() {
+            crate::memory::wake_first();
+            limits::close_stalled(state, worker.stats());
+        }
 
         if worker.index == 0 {
             state.size_slack();

@@ -113,6 +113,8 @@ struct State {
     /// The number of answer bytes appended, and how many of them have been written.
     answers: u64,
     answers_written: u64,
+    /// Whether anybody waits for the next write.
+    is_write_awaited: bool,
     /// The number of requests so far.
     requests: u64,
     meter: Meter,
@@ -142,6 +144,7 @@ impl Sender {
             written: 0,
             answers: 0,
             answers_written: 0,
+            is_write_awaited: false,
             requests: 0,
             meter: Meter::default(),
             pending: Pending::default(),
@@ -331,6 +334,22 @@ impl Sender {
     pub(crate) fn unsent_bytes(&self) -> usize {
         let state = self.shared.state.lock();
         (state.answers - state.answers_written) as usize + state.large.bytes()
+    }
+
+    /// Ready once the link has written more than now, or has ended.
+    pub(crate) fn next_write(&self) -> impl Future<Output = ()> + use<> {
+        let (shared, before) = (Arc::clone(&self.shared), self.shared.state.lock().written);
+        async move {
+            let notified = shared.room.notified();
+            {
+                let mut state = shared.state.lock();
+                if state.written != before || state.closed.is_some() {
+                    return;
+                }
+                state.is_write_awaited = true;
+            }
+            notified.await;
+        }
     }
 
     fn reply_in_parts(&self, id: u64, payload: impl Payload) {
@@ -581,8 +600,9 @@ impl Shared {
         if call {
             state.starved = false;
         }
+        let is_awaited = std::mem::take(&mut state.is_write_awaited);
         drop(state);
-        if call {
+        if call || is_awaited {
             self.room.notify_waiters();
         }
     }

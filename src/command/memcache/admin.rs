@@ -180,9 +180,6 @@ pub(super) fn flush_ms(delay: i64, now_ms: i64) -> Option<i64> {
     expiry_ms(delay, now_ms).map(|at_ms| at_ms - 1000).filter(|at_ms| *at_ms > now_ms)
 }
 
-/// Within how many ns a `flush_all` that was refused is sent again.
-const RETRY_NS: u64 = 200_000_000;
-
 /// `flush_all [delay]`. In a cluster, each node deletes the items of its own partitions.
 pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
     if context.client.peer().is_some_and(|peer| peer.cover.is_some())
@@ -200,9 +197,6 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
             keys.cover(cover, context.client.known());
         }
         flush(&mut keys);
-        // Under load, some transaction is always changing a partition.
-        let cluster = &context.state.cluster;
-        cluster.reserving.hold_back_until(if keys.is_uncovered() { cluster.now_ns() + RETRY_NS } else { 0 });
         if keys.is_uncovered() || is_misrouted(context.state, context.client) {
             context.client.refuse();
         }

@@ -8,6 +8,7 @@ use crate::cluster::metadata::NodeId;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::page::Page;
 use crate::engine::memcache::{DELETE, part};
+use crate::engine::place::await_transactions;
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
 use crate::engine::place::leased::{self, ItemRead};
 use crate::engine::place::{owes, waves};
@@ -16,6 +17,8 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
+use crate::state::sync::ticket::Ticket;
+use crate::state::transaction::Mode;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::Proto;
@@ -37,8 +40,10 @@ pub(super) fn text(
     if context.client.is_peer() {
         return None;
     }
-    if tells_of_use(request) && awaits_report(context, request) {
-        return Some(Flow::Reserved);
+    if tells_of_use(request)
+        && let Some(ticket) = await_report(context, request)
+    {
+        return Some(Flow::Wait(ticket));
     }
     if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context, raw) {
         return Some(Flow::Contended);
@@ -67,12 +72,11 @@ fn tells_of_use(request: &Request) -> bool {
 }
 
 #[cold]
-fn awaits_report(context: &RequestContext, request: &Request) -> bool {
+fn await_report(context: &RequestContext, request: &Request) -> Option<Ticket> {
     let (keyspace, mut scratch) = (&context.state.keyspace, KeyScratch::default());
-    request.key(&mut scratch).is_some_and(|key| {
-        let partition = keyspace.try_enter(keyspace.partition_of(context.client.db, key));
-        partition.is_some_and(|partition| leased::awaits_report(context, key, &partition))
-    })
+    let key = request.key(&mut scratch)?;
+    let partition = keyspace.try_enter(keyspace.partition_of(context.client.db, key))?;
+    leased::await_report(context, key, &partition)
 }
 
 #[cold]
@@ -240,13 +244,21 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
 /// `None` if it is to run here.
 #[cold]
 pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
-    if !context.state.cluster.is_on() || context.client.is_peer() {
+    if !context.state.cluster.is_on() {
         return None;
+    }
+    if let Some(peer) = context.client.peer() {
+        // One with a delay has no cover, and changes nothing yet.
+        peer.cover?;
+        return await_transactions(context, Mode::Write, &Held::new());
     }
     if context.client.pipeline.waves.last > 0 || waves::items::is_wide_change_held(context, raw) {
         return Some(Flow::Contended);
     }
-    let Some(flush) = context.state.regions.flushes.begin() else { return Some(Flow::Reserved) };
+    let flush = match context.state.regions.flushes.begin() {
+        Ok(flush) => flush,
+        Err(ticket) => return Some(Flow::Wait(ticket)),
+    };
     let parts = if super::admin::flush_ms(delay, context.clock.unix_ms).is_none() {
         let shares = by_primary(PartitionSet::ALL, &context.state.cluster.map());
         shares.into_values().map(|share| part(Target::Partitions(share), raw, false)).collect()

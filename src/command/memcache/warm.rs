@@ -16,7 +16,7 @@ pub(super) fn load(client: &mut Client, keys: &mut Keys, key: &[u8], access: Acc
         return Some(Flow::Contended);
     }
     if access != Access::Replace && keys.needs_fetch(keys.db, key, &mut client.request.fetches) {
-        return Some(Flow::Reserved);
+        return Some(Flow::Wait(client.request.fetches.ticket()));
     }
     client.request.refusal = keys.load(keys.db, key, access, &mut client.request.fetches).err();
     client.request.refusal.map(|_| Flow::Contended)

@@ -9,7 +9,6 @@ use crate::engine::admit::lua;
 use crate::engine::clock::Clock;
 use crate::engine::error::CmdError;
 use crate::engine::keys::Stray;
-use crate::engine::place::locked::admits_visit;
 use crate::engine::run::script_run::{self, Script, log};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Merge, Spread, command, flag, flags};
 use crate::engine::table::facts::Fact;
@@ -176,9 +175,7 @@ fn run_stateful(cx: &mut Cx, library: &Arc<Stateful>, args: Args, read_only: boo
         Some(loans) => match borrow(state, loans, library, &args[1]) {
             Ok(Undo::Partial) if is_sharded => Some(Stray::Partition),
             // It must not meet a transaction halfway.
-            Ok(Undo::Partial)
-                if !cx.keys.held().iter().all(|(_, held)| admits_visit(state, held, Mode::Write)) =>
-            {
+            Ok(Undo::Partial) if cx.keys.held().iter().any(|(_, held)| held.is_in_use(Mode::Write)) => {
                 Some(Stray::ScriptLock)
             }
             Ok(_) => None,

@@ -37,7 +37,7 @@ pub(super) fn weigh(input: &[u8], read: usize) -> Option<u32> {
 
 /// Work that has been admitted.
 #[derive(Clone, Copy)]
-pub(crate) struct Ticket {
+pub(crate) struct Credit {
     weight: u32,
     period: u32,
 }
@@ -73,20 +73,20 @@ impl Window {
         self.open[0] + self.open[1] < size
     }
 
-    pub(super) fn admit(&mut self, weight: u32) -> Ticket {
+    pub(super) fn admit(&mut self, weight: u32) -> Credit {
         self.open[0] += u64::from(weight);
-        Ticket { weight, period: self.period }
+        Credit { weight, period: self.period }
     }
 
-    pub(super) fn finish(&mut self, ticket: Ticket) {
-        self.finished[0] += u64::from(ticket.weight);
-        self.give_back(ticket);
+    pub(super) fn finish(&mut self, credit: Credit) {
+        self.finished[0] += u64::from(credit.weight);
+        self.give_back(credit);
     }
 
     /// Makes room without counting the work as finished.
-    pub(super) fn give_back(&mut self, ticket: Ticket) {
-        if let Some(open) = self.open.get_mut(self.period.wrapping_sub(ticket.period) as usize) {
-            *open -= u64::from(ticket.weight);
+    pub(super) fn give_back(&mut self, credit: Credit) {
+        if let Some(open) = self.open.get_mut(self.period.wrapping_sub(credit.period) as usize) {
+            *open -= u64::from(credit.weight);
         }
     }
 
@@ -105,7 +105,7 @@ impl Window {
 mod tests {
     use super::*;
 
-    fn fill(window: &mut Window) -> Vec<Ticket> {
+    fn fill(window: &mut Window) -> Vec<Credit> {
         std::iter::from_fn(|| window.has_room().then(|| window.admit(1024))).collect()
     }
 
@@ -113,9 +113,9 @@ mod tests {
     fn it_grows_with_what_is_finished_and_forgets_what_is_stuck() {
         let mut window = Window::default();
         for size in [32, 32, 64, 128] {
-            let tickets = fill(&mut window);
-            assert_eq!(tickets.len(), size);
-            tickets.into_iter().for_each(|ticket| window.finish(ticket));
+            let credits = fill(&mut window);
+            assert_eq!(credits.len(), size);
+            credits.into_iter().for_each(|credit| window.finish(credit));
         }
         window.note_timeout();
         let stuck = fill(&mut window);

@@ -7,7 +7,8 @@ use super::{Stop, commands};
 use crate::cluster::disks;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::error::{self, CmdError};
-use crate::engine::run::ahead;
+use crate::engine::run::ahead::moving::await_shelf;
+use crate::engine::run::ahead::{self, Pause};
 use crate::engine::run::script_run::promises_no_writes;
 use crate::engine::run::walk::is_gone;
 use crate::engine::table::command::{Command, flag};
@@ -23,14 +24,14 @@ use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The delay before a write looks again whether a snapshot has room for the old value.
-const ROOM_DELAY: Duration = Duration::from_millis(1);
+/// A write that waits for room in a snapshot says twice in this time that its client is still there.
+pub(crate) const WRITE_ABSENCE: Duration = Duration::from_secs(1);
 
 /// Why a request of either protocol does not run.
 pub(crate) enum Obstacle {
     /// Its changes could not be stored.
     Unsaved(CmdError),
-    /// It has to be tried again.
+    /// It has to wait in [`Snapshots::waiting`](crate::state::snapshots::Snapshots::waiting).
     Wait,
 }
 
@@ -63,6 +64,8 @@ pub(crate) fn obstacle_to_writes(state: &State, partitions: PartitionSet) -> Opt
 pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
     let (state, client) = (context.state, &*context.client);
     let all = || commands(client, command, args);
+    let wakes = state.snapshots.waiting.wakes();
+    let wait = || Err(Stop::Hold(Flow::Wait(wakes.ticket())));
     let needs_data = all().any(|(command, _)| !command.flags.has(flag::LOADING));
     let writes = all().any(|(command, _)| command.flags.has(flag::WRITE));
     let written = || {
@@ -82,14 +85,14 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     };
     match obstacle(state, needs_data, written) {
         Some(Obstacle::Unsaved(error)) => return Err(error.into()),
-        Some(Obstacle::Wait) => return Err(Stop::Hold(Flow::Reserved)),
+        Some(Obstacle::Wait) => return wait(),
         None => {}
     }
     let has_script = fails && all().any(may_write);
     if has_script || command.is(Fact::HealthCheck) {
         match obstacle_to_writes(state, PartitionSet::ALL) {
             // A script is refused at its first write, but cannot wait there.
-            Some(Obstacle::Wait) if has_script => return Err(Stop::Hold(Flow::Reserved)),
+            Some(Obstacle::Wait) if has_script => return wait(),
             // As in Redis, a health check fails while writes do.
             Some(Obstacle::Unsaved(error)) if !has_script => return Err(error.into()),
             _ => {}
@@ -100,7 +103,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
     }
     for (command, args) in all().filter(|request| request.0.flags.has(flag::WRITE) || may_write(*request)) {
         if state.snapshots.are_behind() {
-            return Err(Stop::Hold(Flow::Reserved));
+            return wait();
         }
         let Needs::Keys(keys) = needs(&state.keyspace.sharding(), client.db, command, args, None) else {
             continue;
@@ -108,12 +111,16 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         for key in &keys {
             let mut partition = state.keyspace.try_enter(key.partition).ok_or(Stop::Hold(Flow::Contended))?;
             let Some(table) = partition.dbs.get_mut(client.db) else { continue };
-            if let Some(delay) = save_some(state, table, key.hash, || !is_gone(&client.shared)) {
-                return Err(Stop::Hold(if delay.is_zero() { Flow::Contended } else { Flow::Reserved }));
+            if let Some(pause) = save_some(state, table, key.hash, || !is_gone(&client.shared)) {
+                return Err(Stop::Hold(pause.into()));
             }
             // Another request is encoding this value in slices (`run/ahead/moving.rs`), and a write would spoil that.
-            if table.has_shelves() && !ahead::has_begun(client) && table.is_attended(key.hash, uptime_ns()) {
-                return Err(Stop::Hold(Flow::Reserved));
+            if table.has_shelves()
+                && !ahead::has_begun(client)
+                && let Some(ticket) = await_shelf(table, key.hash)
+            {
+                state.snapshots.delayed_writes.lock().add(ticket.hold());
+                return Err(Stop::Hold(Flow::Wait(ticket)));
             }
         }
     }
@@ -136,33 +143,34 @@ fn failure(state: &State) -> Option<CmdError> {
     state.cannot_save().then_some(error::UNSAVED)
 }
 
-/// Saves the next slice of the old values of a command's keys for a running snapshot. Returns the delay before the next
+/// Saves the next slice of the old values of a command's keys for a running snapshot. Returns the pause before the next
 /// slice, or `None` if all is saved. The command would save a large collection all at once, and keep others waiting.
-pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> Option<Duration> {
+pub(crate) fn saves_large_value(state: &State, db: usize, command: &Command, args: Args) -> Option<Pause> {
     let Needs::Keys(keys) = needs(&state.keyspace.sharding(), db, command, args, None) else { return None };
     keys.iter().find_map(|key| saves_key(state, key.partition, db, key.hash))
 }
 
 /// [`saves_large_value`] for the key of database `db` that has the hash `h` and lies in `partition`.
-pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> Option<Duration> {
+pub(crate) fn saves_key(state: &State, partition: u8, db: usize, h: u32) -> Option<Pause> {
     if !state.snapshots.need_old_values() {
         return None;
     }
     let step = |mut partition: Guard<'_>| save_some(state, partition.dbs.get_mut(db)?, h, || true);
-    state.keyspace.try_enter(partition).map_or(Some(Duration::ZERO), step)
+    state.keyspace.try_enter(partition).map_or(Some(Pause::Turn), step)
 }
 
 /// [`saves_key`] for a `table` that is locked already. A write that has to wait for room notes that, which may make the
 /// snapshot give up. It does so only if `is_awaited` says that its client still waits for the reply.
-fn save_some(state: &State, table: &mut Db, h: u32, is_awaited: impl FnOnce() -> bool) -> Option<Duration> {
+fn save_some(state: &State, table: &mut Db, h: u32, is_awaited: impl FnOnce() -> bool) -> Option<Pause> {
+    let wakes = state.snapshots.waiting.wakes();
     if !table.preserve_some(h) {
         return None;
     }
     if !table.lacks_room_to_preserve(h) {
-        return Some(Duration::ZERO);
+        return Some(Pause::Turn);
     }
     if is_awaited() {
         state.snapshots.write_waited_ns.store(uptime_ns(), Ordering::Relaxed);
     }
-    Some(ROOM_DELAY)
+    Some(Pause::Wait(wakes.ticket().within(WRITE_ABSENCE / 2)))
 }

@@ -43,10 +43,11 @@ pub(crate) fn obstacle(context: &RequestContext, features: Features, request: &D
     if features.any(Features::SLOW_SCRIPT) && request.sees_scripts {
         return Some(Obstacle::SlowScript);
     }
+    let wakes = state.snapshots.waiting.wakes();
     if request.needs_data && state.snapshots.is_loading() {
         match loading::verdict(state, &reach()) {
             Verdict::Forward => {}
-            Verdict::Wait => return Some(Obstacle::Hold(Flow::Reserved)),
+            Verdict::Wait => return Some(Obstacle::Hold(loading::wait(state, wakes))),
             Verdict::Refuse => return Some(Obstacle::Loading),
         }
     }
@@ -55,7 +56,7 @@ pub(crate) fn obstacle(context: &RequestContext, features: Features, request: &D
     {
         return Some(match obstacle {
             disk::Obstacle::Unsaved(_) => Obstacle::Unsaved,
-            disk::Obstacle::Wait => Obstacle::Hold(Flow::Reserved),
+            disk::Obstacle::Wait => Obstacle::Hold(Flow::Wait(wakes.ticket())),
         });
     }
     if features.any(Features::PAUSE) && pause::holds(context, || request.writes) {

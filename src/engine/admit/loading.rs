@@ -10,12 +10,18 @@ use crate::engine::table::needs::reach;
 use crate::state::State;
 use crate::state::cluster::borrowed::Verdict;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::sync::ticket::Wakes;
 use shoal_protocol::resp::Args;
 
 /// Decides on a request of either protocol. One without keys, such as a health check, `needs` all partitions.
 #[cold]
 pub(super) fn verdict(state: &State, needs: &PartitionSet) -> Verdict {
     state.cluster.borrowed.verdict(needs, state.cluster.now_ns())
+}
+
+/// Has a request wait for word from another member, or for the end of the loading.
+pub(super) fn wait(state: &State, wakes: Wakes) -> Flow {
+    Flow::Wait(wakes.ticket().within(state.cluster.borrowed.patience(state.cluster.now_ns())))
 }
 
 /// Whether health checks must fail, as this member is loading and cannot forward all requests. A node without a cluster
@@ -30,6 +36,10 @@ pub(crate) fn fails_health_checks(state: &State) -> bool {
 #[cold]
 pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
     let (state, client, keyspace) = (context.state, &*context.client, &context.state.keyspace);
+    let wakes = state.snapshots.waiting.wakes();
+    if !state.snapshots.is_loading() {
+        return Ok(());
+    }
     let all = || commands(client, command, args);
     let needing = || all().filter(|(command, _)| !command.flags.has(flag::LOADING));
     let needs_data = needing().next().is_some();
@@ -49,7 +59,7 @@ pub(super) fn admit(context: &RequestContext, command: &Command, args: Args) -> 
         needs = PartitionSet::ALL;
     }
     match verdict(state, &needs) {
-        Verdict::Wait => Err(Stop::Hold(Flow::Reserved)),
+        Verdict::Wait => Err(Stop::Hold(wait(state, wakes))),
         Verdict::Refuse if needs_data => Err(error::LOADING.into()),
         Verdict::Forward | Verdict::Refuse => Ok(()),
     }

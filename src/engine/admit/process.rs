@@ -13,9 +13,9 @@ use crate::engine::{place, reply};
 use crate::memory::{self, For, Line, SMALL_BYTES, SMALL_REPLY_BYTES, Verdict};
 use crate::process::uptime_ns;
 use crate::state::State;
+use crate::state::clients::limits::queue_for_memory;
 use crate::store::prepared::MIN_LENT_BYTES;
 use shoal_protocol::resp::Args;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// The overhead of an argument: as a member, a key or a subscription, and in the lists that carry it on its way.
 const ARGUMENT_BYTES: usize = 96;
@@ -38,18 +38,16 @@ pub(in crate::engine) fn is_concerned(args: Args) -> bool {
 /// Refuses a request for which the process has no memory, or holds it back until other large ones are done.
 #[inline(never)]
 pub(super) fn admit(context: &mut RequestContext, command: &Command, args: Args) -> Result<(), Stop> {
-    match try_admit(context, command, args) {
+    let line = match try_admit(context, command, args) {
         Ok(None) => {
             context.client.request.import_wait_ns = None;
-            Ok(())
+            return Ok(());
         }
-        Ok(line) => {
-            context.client.request.line = line;
-            Err(Stop::Hold(Flow::Reserved))
-        }
-        Err(Stop::Refuse(_)) if holds_import(context) => Err(Stop::Hold(Flow::Reserved)),
-        Err(stop) => Err(stop),
-    }
+        Ok(Some(line)) => line,
+        Err(Stop::Refuse(_)) if holds_import(context) => Line::Import,
+        Err(stop) => return Err(stop),
+    };
+    Err(Stop::Hold(Flow::Wait(queue_for_memory(context.state, line, &mut context.client.request.precedence))))
 }
 
 /// Whether a request that gets no memory is an import's, and waits for a while. An error would end the whole import.
@@ -60,12 +58,11 @@ fn holds_import(context: &mut RequestContext) -> bool {
     let (request, now_ns) = (&mut context.client.request, uptime_ns());
     // A wait that ended long ago belongs to an earlier request.
     let wait = request.import_wait_ns.take().filter(|wait| now_ns - wait.end < IMPORT_WAIT_NS / 4);
-    let since_ns = wait.as_ref().map_or(now_ns, |wait| wait.start);
+    let since_ns = wait.map_or(now_ns, |wait| wait.start);
     request.is_import_refused |= now_ns - since_ns > IMPORT_WAIT_NS;
     if request.is_import_refused {
         return false;
     }
-    context.state.clients.memory_waits.count.fetch_add(wait.is_none().into(), Relaxed);
     request.import_wait_ns = Some(since_ns..now_ns);
     true
 }

@@ -7,6 +7,7 @@ use crate::engine::run::blocking::{Nothing, Timeout};
 use crate::engine::run::sliced::Progress;
 use crate::memory::{Permit, REPLIES};
 use crate::state::clients::waiting::Waiter;
+use crate::state::sync::ticket::Ticket;
 use crate::state::warm::{Fetches, Refusal};
 use shoal_protocol::resp::OwnedArgs;
 use std::sync::Arc;
@@ -53,8 +54,9 @@ pub struct InFlight {
     pub(crate) later_requests: u32,
     /// Whether that request has been sent again for lack of memory.
     pub(crate) has_dropped_answer: bool,
-    /// The line in which it has to wait for memory, and where it stands while its connection calls it.
-    pub(crate) line: Option<crate::memory::Line>,
+    /// The ticket of its latest wait, until it has been called again.
+    pub(crate) ticket: Option<Ticket>,
+    /// Where it stands in the lines for memory.
     pub(crate) precedence: crate::memory::Precedence,
     /// The times at which a request of an import was first and last refused memory.
     pub(crate) import_wait_ns: Option<std::ops::Range<u64>>,

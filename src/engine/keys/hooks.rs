@@ -22,12 +22,12 @@ impl Keys<'_> {
                 return Some(Flow::Contended);
             }
             if self.need_fetches(self.db, command, args, &mut client.request.fetches) {
-                return Some(Flow::Reserved);
+                return Some(Flow::Wait(client.request.fetches.ticket()));
             }
             if let Some(query) = (command.inspect.lists)(self.state, client, args)
                 && client.request.fetches.need_listing(&self.state.warm, query)
             {
-                return Some(Flow::Reserved);
+                return Some(Flow::Wait(client.request.fetches.ticket()));
             }
         }
         if let Caller::Peer(peer) = &client.caller {

@@ -100,6 +100,7 @@ impl Left {
     /// Restores the state of the partition; returns whether this node still serves it.
     fn take_back(self, partition: &mut Partition) -> bool {
         partition.is_paused = false;
+        partition.unsettled.wake();
         if let Some(uncommitted) = &mut partition.uncommitted {
             uncommitted.is_running = true;
         }

@@ -19,6 +19,7 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::replication::read_leases::ReadLease;
 use crate::state::replication::{Role, Waits};
 use crate::state::scripts::Scripts;
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Clash, Mode, Place, fingerprint};
 use crate::store::entry::{Entry, Mark};
 use crate::store::hasher::hash;
@@ -117,17 +118,16 @@ pub(crate) fn may_read_item(context: &RequestContext, key: &[u8], read: ItemRead
         && is_clean(context.state, context.client.db, key, &held[0].1, context.clock.unix_ms, accepts)
 }
 
-/// Whether a request that reports the use of `key`, such as OBJECT IDLETIME, has to wait. It must if this replica has
+/// The ticket of a request that reports the use of `key`, such as OBJECT IDLETIME, if it has to wait. It must if this replica has
 /// read the key, and has not told the primary yet. That report is then sent early.
-pub(crate) fn awaits_report(context: &RequestContext, key: &[u8], partition: &Partition) -> bool {
+pub(crate) fn await_report(context: &RequestContext, key: &[u8], partition: &Partition) -> Option<Ticket> {
     let (cluster, db) = (&context.state.cluster, context.client.db);
-    let waits = lease_of(partition).is_some_and(|lease| {
-        lease.covers(db, cluster.now_ns()) && lease.reads.iter().any(|read| (read.db, read.key) == (db, key))
-    });
-    if waits {
-        cluster.read_leases.haste.ring();
-    }
-    waits
+    let now_ns = cluster.now_ns();
+    let lease = lease_of(partition).filter(|lease| {
+        lease.covers(db, now_ns) && lease.reads.iter().any(|read| (read.db, read.key) == (db, key))
+    })?;
+    cluster.read_leases.haste.ring();
+    Some(cluster.read_leases.reported.ticket().within(lease.left(now_ns)))
 }
 
 #[inline]

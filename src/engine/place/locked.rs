@@ -6,6 +6,7 @@
 //! several keys at one instant cannot do that, and becomes a distributed transaction itself.
 
 use crate::engine::client::Client;
+use crate::engine::context::Flow;
 use crate::engine::table::command::{Command, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::selected;
@@ -14,6 +15,7 @@ use crate::engine::table::{Row, spec};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Waits;
+use crate::state::sync::ticket::{Hold, Ticket};
 use crate::state::transaction::{Clash, Ledger, Mode, Place, Use};
 use crate::state::{State, unix_ms};
 use crate::store::entry::Entry;
@@ -21,12 +23,11 @@ use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
 
 /// What a request has to do.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passage {
     Run,
-    Wait,
-    /// Answer that a slow script holds its keys.
-    Refuse,
+    Wait(Ticket),
+    /// Answer that a slow script holds its keys, or else wait for that.
+    Refuse(Ticket),
     /// Take its turn as a distributed transaction.
     Distribute,
 }
@@ -128,18 +129,29 @@ pub(super) fn of_transaction(
     pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held, has_expired)
 }
 
-/// Whether a request of memcached may use `key` of the `held` partition in this `mode` now.
+/// A ticket if a request of memcached has to wait before it uses `key` of the `held` partition in this `mode`.
 #[inline(never)]
-pub(crate) fn admits_item(
+pub(crate) fn await_item(
     state: &State,
     client: &mut Client,
     key: &[u8],
     mode: Mode,
     held: &Held<'_>,
-) -> bool {
+) -> Option<Ticket> {
     let db = client.db;
     let all = [Use::of(held[0].0, db, key, mode)];
-    pass(state, client, &all, Manner::KeyByKey, held, || is_expired(state, db, key, held)) == Passage::Run
+    match pass(state, client, &all, Manner::KeyByKey, held, || is_expired(state, db, key, held)) {
+        Passage::Run => None,
+        Passage::Wait(ticket) | Passage::Refuse(ticket) => Some(ticket),
+        Passage::Distribute => unreachable!("it has one key"),
+    }
+}
+
+/// Has a request wait whose `held` partitions include a misfiled one.
+#[cold]
+pub(crate) fn await_refiling(held: &Held<'_>) -> Flow {
+    let misfiled = held.iter().find(|(_, partition)| partition.is_misfiled());
+    misfiled.map_or(Flow::Contended, |(_, partition)| Flow::Wait(partition.unsettled.ticket()))
 }
 
 /// Whether a script that holds its partitions may run a command. It cannot wait.
@@ -186,24 +198,21 @@ pub(crate) fn of_waiter(
         Place::default(),
         waits,
     ));
-    match clash {
-        Clash::None | Clash::Unconfirmed => note_passed(state, &all, held),
-        Clash::Locked => want(state, &all, held),
-        Clash::Ordered | Clash::Slow => {}
+    // The first transaction's end has the waiter served, or this is decided anew.
+    if clash == Clash::Locked
+        && let Some(ledger) = held.iter().find(|(_, it)| it.is_reserved()).and_then(|(_, it)| it.ledger())
+    {
+        want(&all, held, &ledger.deferred.hold());
     }
     clash
 }
 
-/// Whether a request that goes through the partitions one by one, such as SCAN, may use all keys of `partition` in this
-/// `mode` now. It is not atomic, so it may see a transaction in some partitions and not in others.
-pub(crate) fn admits_visit(state: &State, partition: &Partition, mode: Mode) -> bool {
-    let waits = partition.is_changing() || (mode == Mode::Write && partition.is_reserved());
-    if waits {
-        partition.want_whole(mode, state.cluster.now_ns());
-    } else if partition.ledger().is_some_and(|ledger| ledger.note_passed(None, mode)) {
-        state.cluster.note_release();
-    }
-    !waits
+/// A ticket if a request that goes through the partitions one by one, such as SCAN, has to wait before it uses all keys of
+/// `partition` in this `mode`. It is not atomic, so it may see a transaction in some partitions and not in others.
+pub(crate) fn await_visit(partition: &Partition, mode: Mode) -> Option<Ticket> {
+    let ticket = partition.await_free(mode)?;
+    partition.ledger().inspect(|ledger| ledger.want(None, mode, ticket.hold()));
+    Some(ticket)
 }
 
 /// The keys that a request uses in its `held` partitions.
@@ -257,6 +266,7 @@ fn pass(
 ) -> Passage {
     let cluster = &state.cluster;
     let mut waits = Waits::default();
+    let mut horizon = Place::LAST;
     let clash = worst_within(all, held, &mut waits, || {
         // Removing an expired key has to wait for all ordered transactions. Even one that comes after this request may
         // run at a time at which the key was still alive.
@@ -268,28 +278,34 @@ fn pass(
         if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
             manner = Manner::Draining;
         }
-        if let Some(horizon) = &mut client.request.horizon {
-            renew_horizon(state, horizon);
+        if let Some(at_arrival) = &mut client.request.horizon {
+            renew_horizon(state, at_arrival);
         }
-        match client.request.horizon {
+        horizon = match client.request.horizon {
             Some(at_arrival) if manner == Manner::KeyByKey => at_arrival,
             _ => cluster.horizon(),
-        }
+        };
+        horizon
     });
+    let ticket = || {
+        let mut claims = with_ledgers(all, held)
+            .filter_map(|(lock, _, ledger)| ledger.in_the_way(lock.key, lock.mode, horizon));
+        claims.next().expect("one has clashed").waiting.ticket()
+    };
     match (clash, manner) {
         (Clash::None | Clash::Unconfirmed, _) => {
             if !cluster.acknowledges_at_once(client.db) {
                 client.conditions.waits.append(waits);
             }
-            note_passed(state, all, held);
             Passage::Run
         }
-        (Clash::Slow, _) => Passage::Refuse,
-        (Clash::Ordered, Manner::KeyByKey) => Passage::Wait,
+        (Clash::Slow, _) => Passage::Refuse(ticket()),
+        (Clash::Ordered, Manner::KeyByKey) => Passage::Wait(ticket()),
         (Clash::Ordered, Manner::Atomic) => Passage::Distribute,
         (Clash::Ordered, Manner::Draining) | (Clash::Locked, _) => {
-            want(state, all, held);
-            Passage::Wait
+            let ticket = ticket();
+            want(all, held, &ticket.hold());
+            Passage::Wait(ticket)
         }
     }
 }
@@ -302,21 +318,9 @@ pub(crate) fn renew_horizon(state: &State, horizon: &mut Place) {
     }
 }
 
-/// Keeps new transactions off `all` of these for a moment.
-fn want(state: &State, all: &[Use], held: &Held<'_>) {
-    let now_ns = state.cluster.now_ns();
-    with_ledgers(all, held).for_each(|(lock, _, ledger)| ledger.want(lock.key, lock.mode, now_ns));
-}
-
-/// Ends a [`want`], so that transactions may use `all` of these again.
-fn note_passed(state: &State, all: &[Use], held: &Held<'_>) {
-    let mut was_wanted = false;
-    for (lock, _, ledger) in with_ledgers(all, held) {
-        was_wanted |= ledger.note_passed(lock.key, lock.mode);
-    }
-    if was_wanted {
-        state.cluster.note_release();
-    }
+/// Keeps new transactions off `all` of these until the `hold` is over.
+fn want(all: &[Use], held: &Held<'_>, hold: &Hold) {
+    with_ledgers(all, held).for_each(|(lock, _, ledger)| ledger.want(lock.key, lock.mode, hold.clone()));
 }
 
 /// Like [`worst`], but calls `horizon` only if an ordered transaction is in the way. Reading the horizon takes a lock

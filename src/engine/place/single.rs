@@ -9,9 +9,7 @@ use super::locked::{self, Passage};
 use super::redirect::moved;
 use super::watch::Watch;
 use super::way::{self, Shape, Span, Way};
-use super::whole::{
-    changes_at_once, end_whole, is_refiling_stuck, push_flush, shared, waits_for_transactions, whole,
-};
+use super::whole::{await_whole, changes_at_once, push_flush, shared, whole};
 use super::{
     aware, copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator,
     is_spread, is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed,
@@ -95,18 +93,9 @@ fn on_whole_keyspace(
     let depends_on_regions = !is_keyless(command) && !command.is(Fact::Sliced);
     if lost_a_partition || (depends_on_regions && is_misrouted(context.state, context.client)) {
         context.client.refuse();
-        end_whole(context);
         return Some(Flow::Next);
     }
-    if !waits_for_transactions(context, command, args, held) {
-        return None;
-    }
-    // A peer has a deadline, so it is refused if the wait may be long.
-    if context.client.is_peer() && (is_refiling_stuck(context, held) || !context.state.cluster.has_lease()) {
-        context.client.refuse();
-        return Some(Flow::Next);
-    }
-    Some(Flow::Reserved)
+    await_whole(context, command, args, held)
 }
 
 /// Chooses the way of a command on keys, and takes it.
@@ -121,9 +110,10 @@ fn on_keys(
     let command = row.command;
     if command.is(Fact::Introspects)
         && !is_deferred
-        && args.get(row.only_key).is_some_and(|key| leased::awaits_report(context, key, &held[0].1))
+        && let Some(key) = args.get(row.only_key)
+        && let Some(ticket) = leased::await_report(context, key, &held[0].1)
     {
-        return Some(Flow::Reserved);
+        return Some(Flow::Wait(ticket));
     }
     let route = context.state.cluster.route(held);
     let is_from_peer = context.client.is_peer();
@@ -167,7 +157,7 @@ fn on_keys(
             }
         }
         Way::Distributed => push_distributed(context, Distributed::single(row, args)),
-        Way::Later => return Some(Flow::Reserved),
+        Way::Later => return Some(locked::await_refiling(held)),
         Way::Redirected => context.answer_error(&redirection.expect("its shape says so")),
         Way::Refused => context.client.refuse(),
     }
@@ -220,8 +210,10 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
         Passage::Run
     };
     match passage {
-        Passage::Run if !promises::take_turn(context.state, context.client, command, args, held) => {
-            return Some(Flow::Reserved);
+        Passage::Run
+            if let Some(ticket) = promises::take_turn(context.state, context.client, command, args, held) =>
+        {
+            return Some(Flow::Wait(ticket));
         }
         Passage::Run
             if leased::is_atomic_read(context, command, args, held)
@@ -233,11 +225,11 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
             count_for_regions(context, command, args, held, false);
             return None;
         }
-        Passage::Wait => return Some(Flow::Reserved),
-        Passage::Refuse if command.is(Fact::Watches) && context.client.is_peer() => {
-            return Some(Flow::Reserved);
+        Passage::Wait(ticket) => return Some(Flow::Wait(ticket)),
+        Passage::Refuse(ticket) if command.is(Fact::Watches) && context.client.is_peer() => {
+            return Some(Flow::Wait(ticket));
         }
-        Passage::Refuse => context.answer_error(&script_run::busy_elsewhere()),
+        Passage::Refuse(_) => context.answer_error(&script_run::busy_elsewhere()),
         Passage::Distribute => distribute(context, Distributed::single(row, args)),
     }
     Some(Flow::Next)

@@ -14,7 +14,7 @@ use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::record;
-use crate::engine::run::blocking::promises::would_forestall;
+use crate::engine::run::blocking::promises::await_own_promise;
 use crate::engine::run::script_run;
 use crate::engine::table::command::{Group, Merge, flag};
 use crate::engine::table::facts::Fact;
@@ -91,7 +91,9 @@ pub(crate) fn forward_transaction(
             let watching = std::mem::take(&mut context.client.watching);
             push_distributed(context, Distributed::transaction(&multi.queue, watching));
         }
-        Way::Later => return Some(if shape.is_deferred { Flow::Contended } else { Flow::Reserved }),
+        Way::Later => {
+            return Some(if shape.is_deferred { Flow::Contended } else { locked::await_refiling(held) });
+        }
         Way::Refused => context.client.refuse(),
         Way::Split | Way::Redirected => unreachable!("no transaction has such a shape"),
     }
@@ -179,10 +181,10 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
     };
     match passage {
         Passage::Run => {
-            if queued(multi)
-                .any(|(row, args)| would_forestall(state, context.client, row.command, args, held))
-            {
-                return Some(Flow::Reserved);
+            let forestalled =
+                |(row, args): (&Row, Args)| await_own_promise(state, context.client, row.command, args, held);
+            if let Some(ticket) = queued(multi).find_map(forestalled) {
+                return Some(Flow::Wait(ticket));
             }
             for (row, args) in queued(multi) {
                 count_for_regions(context, row.command, args, held, true);
@@ -192,8 +194,8 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
             }
             context.client.would_overtake(state).then_some(Flow::Contended)
         }
-        Passage::Wait => Some(Flow::Reserved),
-        Passage::Refuse => {
+        Passage::Wait(ticket) => Some(Flow::Wait(ticket)),
+        Passage::Refuse(_) => {
             context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()));
             Some(Flow::Next)
         }

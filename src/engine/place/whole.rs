@@ -14,14 +14,10 @@ use crate::engine::table::inspect::Reach;
 use crate::engine::table::needs::{is_keyless, partition_of_slot, reach};
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::Mode;
 use shoal_protocol::resp::Args;
 use smallvec::smallvec;
-
-/// How long new transactions are held back for a request on the whole keyspace that is about to be tried again.
-const HOLD_BACK_FOR_RETRY_NS: u64 = 5_000_000;
-/// The longest that they are held back while such a request runs. [`end_whole`] ends that earlier.
-const HOLD_BACK_FOR_RUN_NS: u64 = 1_000_000_000;
 
 /// How the answers to a request that all nodes answer together are merged; `None` for other requests.
 pub(super) fn shared(command: &Command) -> Option<Merge> {
@@ -113,7 +109,10 @@ fn first_scanned(context: &RequestContext, command: &Command, args: Args) -> Opt
 
 /// Forwards the `parts` of a flush, unless it has to wait for a step of a region.
 pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
-    let Some(flush) = context.state.regions.flushes.begin() else { return Flow::Reserved };
+    let flush = match context.state.regions.flushes.begin() {
+        Ok(flush) => flush,
+        Err(ticket) => return Flow::Wait(ticket),
+    };
     super::push(context, parts, Merge::Same).flush = Some(flush);
     // Steps of regions wait until the flush's whole batch is answered. A later request might wait for such a step, and
     // deadlock.
@@ -121,57 +120,61 @@ pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
     Flow::Next
 }
 
-/// Whether a request on the whole keyspace has to wait for distributed transactions. A write waits for all of them, as
-/// they may be about to change keys. A read waits only for those with unfinished changes. New transactions are held
-/// back meanwhile.
-pub(super) fn waits_for_transactions(
-    context: &RequestContext,
+/// Has a command on the whole keyspace wait for distributed transactions; `None` if it need not.
+pub(super) fn await_whole(
+    context: &mut RequestContext,
     command: &Command,
     args: Args,
     held: &Held<'_>,
-) -> bool {
+) -> Option<Flow> {
     let writes = command.flags.has(flag::WRITE);
     // A request in slices waits for each partition by itself.
     if !table::is_whole(command) || command.is(Fact::Sliced) || (!writes && is_keyless(command)) {
-        return false;
+        return None;
     }
     // SCAN ends before any later partition that is being changed.
     if command.spread == Spread::Cursor {
-        let first =
-            first_scanned(context, command, args).and_then(|number| context.state.keyspace.try_enter(number));
-        return first.is_some_and(|partition| !locked::admits_visit(context.state, &partition, Mode::Read));
+        let first = context.state.keyspace.try_enter(first_scanned(context, command, args)?)?;
+        let ticket = locked::await_visit(&first, Mode::Read)?;
+        drop(first);
+        return Some(wait_or_refuse(context, held, ticket));
     }
+    await_transactions(context, if writes { Mode::Write } else { Mode::Read }, held)
+}
+
+/// Has a request wait that uses all partitions which it covers in this `mode`; `None` if it need not. A write waits for all
+/// distributed transactions, as they may be about to change keys. A read waits only for those with unfinished changes.
+pub(crate) fn await_transactions(context: &mut RequestContext, mode: Mode, held: &Held<'_>) -> Option<Flow> {
     let (state, cover) = (context.state, context.client.cover());
-    let is_in_use = |partition: &Partition| {
-        partition.is_changing() || writes && partition.is_led() && partition.is_reserved()
+    let of = |partition: &Partition| partition.await_free(if partition.is_led() { mode } else { Mode::Read });
+    let of_number = |number| match state.keyspace.try_enter(number) {
+        Some(partition) => of(&partition),
+        None => (mode == Mode::Write).then(|| Ticket::new(async {})),
     };
-    let is_taken =
-        |number| state.keyspace.try_enter(number).map_or(writes, |partition| is_in_use(&partition));
-    let waits = held.iter().any(|(_, partition)| is_in_use(partition))
-        || held.is_empty() && cover.iter().any(is_taken);
-    let (queue, now_ns) = (&state.cluster.reserving, state.cluster.now_ns());
-    if waits || queue.is_held_back(now_ns) {
-        queue.hold_back_until(now_ns + if waits { HOLD_BACK_FOR_RETRY_NS } else { HOLD_BACK_FOR_RUN_NS });
+    let ticket = if held.is_empty() {
+        cover.iter().find_map(of_number)
+    } else {
+        held.iter().find_map(|(_, partition)| of(partition))
+    }?;
+    state.cluster.reserving.hold_back(ticket.hold());
+    Some(wait_or_refuse(context, held, ticket))
+}
+
+/// A peer has a deadline, so it is refused if the wait for `ticket` may be long.
+fn wait_or_refuse(context: &mut RequestContext, held: &Held<'_>, ticket: Ticket) -> Flow {
+    if context.client.is_peer() && (is_refiling_stuck(context, held) || !context.state.cluster.has_lease()) {
+        context.client.refuse();
+        return Flow::Next;
     }
-    waits
+    Flow::Wait(ticket)
 }
 
 /// Whether any partition of such a request [is stuck](crate::state::cluster::Cluster::is_stuck).
-pub(super) fn is_refiling_stuck(context: &RequestContext, held: &Held<'_>) -> bool {
+fn is_refiling_stuck(context: &RequestContext, held: &Held<'_>) -> bool {
     let is_stuck = |partition: &Partition| partition.is_led() && context.state.cluster.is_stuck(partition);
     let is_stuck_at =
         |number| context.state.keyspace.glance(number).is_some_and(|partition| is_stuck(&partition));
     held.iter().any(|(_, partition)| is_stuck(partition)) || context.client.cover().iter().any(is_stuck_at)
-}
-
-/// Lets transactions begin again after a request on the whole keyspace, unless it has to be sent again.
-pub(in crate::engine) fn end_whole(context: &RequestContext) {
-    let cluster = &context.state.cluster;
-    cluster.reserving.hold_back_until(if context.client.is_refused() {
-        cluster.now_ns() + HOLD_BACK_FOR_RETRY_NS
-    } else {
-        0
-    });
 }
 
 /// Whether a request names no keys and reports only on this node, as INFO does.

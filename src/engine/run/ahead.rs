@@ -19,6 +19,7 @@ use crate::engine::{Single, under_locks};
 use crate::memory::Permit;
 use crate::state::State;
 use crate::state::snapshots::DumpNotice;
+use crate::state::sync::ticket::{Hold, Ticket};
 use crate::store::db::Dumping;
 use evaluating::Evaluating;
 use moving::{Move, Moving};
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use restoring::Restoring;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The bytes that a slice encodes or copies.
 const SLICE_BYTES: usize = 128 << 10;
@@ -39,12 +41,28 @@ pub(super) enum Ahead {
 }
 
 /// Why work does not go on at once.
-#[derive(Clone, Copy)]
 pub(crate) enum Pause {
     /// Others get a turn.
     Turn,
-    /// It waits for another thread or request.
-    Wait,
+    /// It waits for another thread, another request or the disk.
+    Wait(Ticket),
+}
+
+impl Pause {
+    /// Ready when a task may go on with its work.
+    pub(crate) async fn pass(self) {
+        let Pause::Wait(mut ticket) = self else { return tokio::task::yield_now().await };
+        let _ = tokio::time::timeout(ticket.timeout().unwrap_or(Duration::MAX), ticket.called()).await;
+    }
+}
+
+impl From<Pause> for Flow {
+    fn from(pause: Pause) -> Flow {
+        match pause {
+            Pause::Turn => Flow::Contended,
+            Pause::Wait(ticket) => Flow::Wait(ticket),
+        }
+    }
 }
 
 /// Whether the request of `client` has been admitted before, and works ahead.
@@ -67,13 +85,9 @@ pub(in crate::engine) fn call(
         // Its slices need the lock.
         Some(Ahead::Dumping { .. }) | None => None,
     };
-    match pause {
-        Some(Pause::Turn) => {
-            context.stats.steps.add(1);
-            return Flow::Contended;
-        }
-        Some(Pause::Wait) => return Flow::Reserved,
-        None => {}
+    if let Some(pause) = pause {
+        context.stats.steps.add(1);
+        return pause.into();
     }
     let flow = under_locks(context, row, args, &Single(first), |context, keys| {
         if row.is(Fact::Dumps) {
@@ -89,7 +103,8 @@ pub(in crate::engine) fn call(
         {
             context.client.request.progress.get_or_insert_default().ahead = Some(ahead);
             // Writes that have waited for the previous request of a pipeline go first.
-            return Flow::Reserved;
+            let last = context.state.snapshots.delayed_writes.lock().last().map(Hold::ticket);
+            return last.map_or(Flow::Contended, |ticket| Flow::Wait(ticket.within(moving::RENEWAL)));
         }
         super::command(context, row, args, keys);
         Flow::Next

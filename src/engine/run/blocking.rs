@@ -288,15 +288,9 @@ pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
                 && partition.is_awaited(db, &key)
             {
                 let ledger = partition.ledger_mut();
-                ledger.want(Some(fingerprint(db, &key)), Mode::Write, context.state.cluster.now_ns());
-                ledger.deferred.insert((db, key));
+                ledger.want(Some(fingerprint(db, &key)), Mode::Write, ledger.deferred.hold());
+                ledger.deferred.keys.insert((db, key));
                 break;
-            }
-            if partition
-                .ledger()
-                .is_some_and(|ledger| ledger.note_passed(Some(fingerprint(db, &key)), Mode::Write))
-            {
-                context.state.cluster.note_release();
             }
             let entry = partition.dbs[db].find(hash(&key), &key);
             if entry.is_none() && !partition.has_other_waiters {
@@ -438,7 +432,11 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     // When a transaction ends, the waiter is served.
     if clash > Clash::Ordered || held.iter().any(|(_, partition)| partition.is_misfiled()) {
         for (_, partition) in held.iter_mut().filter(|(_, partition)| partition.is_reserved()) {
-            partition.ledger_mut().deferred.extend(waiter.keys.iter().map(|key| (waiter.db, key.clone())));
+            partition
+                .ledger_mut()
+                .deferred
+                .keys
+                .extend(waiter.keys.iter().map(|key| (waiter.db, key.clone())));
         }
         waiter.wait_on();
         return Vec::new();

@@ -138,7 +138,7 @@ impl Exec {
             db = selected(context.state, row.command, args.as_args()).unwrap_or(db);
         }
         if waits {
-            return Some(Flow::Reserved);
+            return Some(Flow::Wait(client.request.fetches.ticket()));
         }
         self.refusal.set(admitted.err());
         None

@@ -196,11 +196,11 @@ fn slice(
             partition.is_newer_than(context.client.known()) || place::is_misrouted(state, context.client);
         let held = Held::from_buf([(number, partition)]);
         match if state.cluster.is_on() { state.cluster.route(&held) } else { Route::Here } {
-            Route::Here if !is_late && locked::admits_visit(state, &held[0].1, mode) => {
-                held[0].1.add_unconfirmed(&mut at.waits)
-            }
-            Route::Here if !is_late => return Ok(End::Paused(Flow::Reserved)),
-            Route::Reserved => return Ok(End::Paused(Flow::Reserved)),
+            Route::Here if !is_late => match locked::await_visit(&held[0].1, mode) {
+                Some(ticket) => return Ok(End::Paused(Flow::Wait(ticket))),
+                None => held[0].1.add_unconfirmed(&mut at.waits),
+            },
+            Route::Reserved => return Ok(End::Paused(locked::await_refiling(&held))),
             _ if context.client.is_peer() => return Ok(End::Unserved),
             // This node has just joined a cluster: the request is routed when it is called again.
             _ => return Ok(End::Paused(Flow::Contended)),

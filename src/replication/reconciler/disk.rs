@@ -107,6 +107,9 @@ impl Watch {
         }
         let is_late = fails && now_ns - *self.waiting_since_ns.get_or_insert(now_ns) > HAND_OVER_TIMEOUT_NS;
         state.cluster.disk.note_hand_over_late(is_late);
+        if is_late {
+            state.snapshots.waiting.wake();
+        }
     }
 }
 
@@ -120,6 +123,7 @@ fn fail_hanging_log(state: &State, hangs: bool, has_handed_over: bool) {
     if must_mark || must_clear {
         state.snapshots.set(Condition::Unlogged, hangs);
         state.log.note_failure(hangs.then(|| HANGS.into()));
+        state.snapshots.waiting.wake();
     }
 }
 

@@ -5,13 +5,17 @@ use crate::cluster::link::{Frame, Sender};
 use crate::engine::place::locked;
 use crate::engine::run::blocking::{self, vain::read_request};
 use crate::routing::header::{Kind, RequestHeader};
-use crate::routing::network;
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::Place;
+use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
+use futures_util::future::LocalBoxFuture;
 use std::cell::RefCell;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 
 /// Maximum failed attempts per round. The next round begins with those that it left out.
 const MAX_FAILURES: usize = 64;
@@ -22,6 +26,8 @@ pub(super) struct Backlog {
     queue: VecDeque<Deferred>,
     /// The number of requests in `queue` for each connection.
     counts: HashMap<u64, usize>,
+    /// Set while a task works it off.
+    task: Option<Waker>,
 }
 
 struct Deferred {
@@ -31,6 +37,34 @@ struct Deferred {
     frame: Frame,
     /// This node's horizon when it came.
     horizon: Place,
+    readiness: Readiness,
+}
+
+enum Readiness {
+    /// It may be tried, unless an earlier request of its connection is unfinished. It keeps its last ticket until then.
+    Due { _ticket: Option<Ticket> },
+    /// It waits for its ticket, which this returns.
+    Waiting(LocalBoxFuture<'static, Ticket>),
+}
+
+impl Readiness {
+    fn new(worker: &Rc<Worker>, ticket: Option<Ticket>) -> Readiness {
+        let Some(mut ticket) = ticket else { return Readiness::Due { _ticket: None } };
+        let worker = Rc::clone(worker);
+        Readiness::Waiting(Box::pin(async move {
+            worker.wait(&mut ticket).await;
+            ticket
+        }))
+    }
+
+    fn is_due(&mut self, task: &mut Context<'_>) -> bool {
+        if let Readiness::Waiting(wait) = self
+            && let Poll::Ready(ticket) = wait.as_mut().poll(task)
+        {
+            *self = Readiness::Due { _ticket: Some(ticket) };
+        }
+        matches!(self, Readiness::Due { .. })
+    }
 }
 
 impl Backlog {
@@ -39,19 +73,52 @@ impl Backlog {
     pub(super) fn has(&self, client: u64) -> bool {
         self.counts.contains_key(&client)
     }
+
+    /// Has its task look for requests that may be tried.
+    pub(super) fn wake(&self) {
+        self.task.iter().for_each(Waker::wake_by_ref);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.queue.clear();
+        self.counts.clear();
+        self.wake();
+    }
+
+    /// Ready if it is empty, or has a request that may be tried. Those of the `running` connections may not.
+    fn poll_due(&mut self, running: &HashSet<u64>, task: &mut Context<'_>) -> Poll<()> {
+        self.task = Some(task.waker().clone());
+        let (mut seen, mut is_ready) = (running.clone(), self.queue.is_empty());
+        for first in self.queue.iter_mut().filter(|deferred| seen.insert(deferred.client)) {
+            is_ready |= first.readiness.is_due(task);
+        }
+        if is_ready { Poll::Ready(()) } else { Poll::Pending }
+    }
 }
 
 impl Peer {
-    /// Has a frame of the peer's connection `client` handled later.
-    pub(super) fn queue(&mut self, this: &Rc<RefCell<Peer>>, client: u64, sender: &Sender, frame: Frame) {
-        if self.is_waiting(client) {
+    /// Has a frame of the peer's connection `client` handled later, and not before its `ticket` is called.
+    pub(super) fn queue(
+        &mut self,
+        this: &Rc<RefCell<Peer>>,
+        client: u64,
+        sender: &Sender,
+        frame: Frame,
+        ticket: Option<Ticket>,
+    ) {
+        let is_first = !self.is_waiting(client);
+        if !is_first {
             self.fetch_ahead(client, &frame);
         }
-        let horizon = self.worker.state.cluster.horizon();
-        self.backlog.queue.push_back(Deferred { client, sender: sender.clone(), frame, horizon });
+        let (horizon, readiness) =
+            (self.worker.state.cluster.horizon(), Readiness::new(&self.worker, ticket));
+        self.backlog.queue.push_back(Deferred { client, sender: sender.clone(), frame, horizon, readiness });
         *self.backlog.counts.entry(client).or_default() += 1;
-        if self.backlog.queue.len() == 1 {
+        if self.backlog.task.is_none() {
+            self.backlog.task = Some(Waker::noop().clone());
             spawn_local(work_off(Rc::clone(this)));
+        } else if is_first {
+            self.backlog.wake();
         }
     }
 
@@ -60,7 +127,9 @@ impl Peer {
     pub(crate) fn abandon(&mut self, client: u64, has_given_up: bool) {
         let Some(&count) = self.backlog.counts.get(&client) else { return };
         let mut is_needless = has_given_up && count == 1;
-        for deferred in self.backlog.queue.iter().filter(|deferred| deferred.client == client) {
+        self.backlog.wake();
+        for deferred in self.backlog.queue.iter_mut().filter(|deferred| deferred.client == client) {
+            deferred.readiness = Readiness::Due { _ticket: None };
             self.progress.entry(deferred.frame.id).and_modify(|progress| progress.is_abandoned = true);
             is_needless &= !self.progress.contains_key(&deferred.frame.id);
         }
@@ -113,12 +182,16 @@ fn is_attempt(header: &RequestHeader, bytes: &[u8]) -> bool {
 /// Retries the requests in the backlog, round by round, until it is empty.
 async fn work_off(this: Rc<RefCell<Peer>>) {
     let worker = Rc::clone(&this.borrow().worker);
+    let mut must_give_way = true;
     loop {
-        if std::mem::take(&mut this.borrow_mut().is_held_up) {
-            network::released(&worker.state).await;
-        } else {
+        if std::mem::take(&mut must_give_way) {
             worker.give_way().await;
         }
+        poll_fn(|task| {
+            let peer = &mut *this.borrow_mut();
+            peer.backlog.poll_due(&peer.running, task)
+        })
+        .await;
         let mut peer = this.borrow_mut();
         // Connections whose request still cannot run: their later requests wait.
         let mut stuck = peer.running.clone();
@@ -126,25 +199,30 @@ async fn work_off(this: Rc<RefCell<Peer>>) {
         // The requests of stuck connections. They go behind those that this round leaves out.
         let mut tried = VecDeque::new();
         for _ in 0..peer.backlog.queue.len() {
-            let Some(mut deferred) = peer.backlog.queue.pop_front() else { return };
+            let Some(mut deferred) = peer.backlog.queue.pop_front() else { break };
             locked::renew_horizon(&worker.state, &mut deferred.horizon);
-            if stuck.contains(&deferred.client) {
+            if stuck.contains(&deferred.client) || matches!(deferred.readiness, Readiness::Waiting(_)) {
+                stuck.insert(deferred.client);
                 tried.push_back(deferred);
             } else if failures == MAX_FAILURES {
+                must_give_way = true;
                 peer.backlog.queue.push_back(deferred);
-            } else if peer.try_again(&this, &deferred) == Tried::Done {
+            } else if let Tried::Waits(ticket) = peer.try_again(&this, &deferred) {
+                failures += 1;
+                must_give_way |= ticket.is_none();
+                deferred.readiness = Readiness::new(&worker, ticket);
+                stuck.insert(deferred.client);
+                tried.push_back(deferred);
+            } else {
                 peer.note_dequeued(deferred.client);
                 peer.end_batch(&deferred.sender);
                 // Requests behind a paused script wait, too.
                 stuck.extend(peer.running.get(&deferred.client));
-            } else {
-                failures += 1;
-                stuck.insert(deferred.client);
-                tried.push_back(deferred);
             }
         }
         peer.backlog.queue.append(&mut tried);
         if peer.backlog.queue.is_empty() {
+            peer.backlog.task = None;
             return;
         }
     }

@@ -47,7 +47,7 @@ fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usiz
         let header = shared.with_own(before.last_chunk().expect("the request was long enough"));
         let found = if shared.kind == Kind::Transaction { None } else { ahead.next(&worker.state, db, 0) };
         let run = |peer: &mut Peer| peer.run(this, sender, id, &header, request, found);
-        if peer.is_waiting(header.client) || peer.with_fetches(header.client, run) == Tried::Waits {
+        if let Tried::Waits(ticket) = peer.try_in_order(header.client, run) {
             let mut payload = Vec::with_capacity(bundle.head().len() + request.len());
             header.write(&mut payload);
             payload.extend_from_slice(request);
@@ -56,6 +56,7 @@ fn take_some(this: &Rc<RefCell<Peer>>, sender: &Sender, bundle: &Bundle) -> usiz
                 header.client,
                 sender,
                 Frame { kind: kind::FORWARD, id, payload: payload.into() },
+                ticket,
             );
         }
         if peer.answered_bytes > MAX_ANSWERED_BYTES {

@@ -12,16 +12,17 @@ impl Peer {
     #[inline]
     pub(super) fn with_fetches(&mut self, asker: u64, handle: impl FnOnce(&mut Peer) -> Tried) -> Tried {
         if !self.fetches.is_empty() {
-            if self.fetches.get_mut(&asker).is_some_and(|fetches| !fetches.have_ended()) {
-                self.is_held_up = true;
-                return Tried::Waits;
+            if let Some(fetches) = self.fetches.get_mut(&asker)
+                && !fetches.have_ended()
+            {
+                return Tried::Waits(Some(fetches.ticket()));
             }
             self.client.request.fetches = self.fetches.remove(&asker).unwrap_or_default();
         }
         let tried = handle(self);
         if !self.client.request.fetches.is_empty() {
             let fetches = std::mem::take(&mut self.client.request.fetches);
-            if tried == Tried::Waits || self.backlog.has(asker) {
+            if tried != Tried::Done || self.backlog.has(asker) {
                 self.fetches.insert(asker, fetches);
             }
         }

@@ -9,6 +9,7 @@ use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::state::cluster::Cluster;
 use crate::state::sync::event_count::EventCount;
+use crate::state::sync::ticket::{Ticket, WaitQueue};
 use crate::state::transaction::{Answer, WaitId};
 use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ pub(crate) struct Guest {
     promised_ns: AtomicU64,
     /// The connection whose change has last woken it.
     pub(crate) woken_by: AtomicU64,
+    /// The requests that wait until its promise ends.
+    behind: WaitQueue,
 }
 
 /// What the waiters of one guest share.
@@ -135,6 +138,7 @@ impl Guest {
             standing,
             promised_ns: AtomicU64::new(0),
             woken_by: AtomicU64::new(0),
+            behind: WaitQueue::new(),
         }
     }
 
@@ -150,22 +154,34 @@ impl Guest {
     /// Wakes it. Nothing is kept for the guest of a node that may hang: that has to ask again first.
     pub(crate) fn wake(&self, cluster: &Cluster) {
         self.promised_ns.store(cluster.now_ns(), Relaxed);
-        self.standing.store(if self.bell.origin.may_hang(cluster) {
-            Standing::Passed
-        } else {
-            Standing::Promised
-        });
+        self.stand(if self.bell.origin.may_hang(cluster) { Standing::Passed } else { Standing::Promised });
         self.bell.ring();
     }
 
     /// Has the next change of the key wake it. The caller holds the partition.
     pub(crate) fn sleep(&self) {
-        self.standing.store(Standing::Asleep);
+        self.stand(Standing::Asleep);
     }
 
     /// Ends its promise; false if it had none.
     pub(crate) fn pass(&self) -> bool {
-        self.standing.compare_exchange(Standing::Promised, Standing::Passed).is_ok()
+        let had_one = self.standing.compare_exchange(Standing::Promised, Standing::Passed).is_ok();
+        if had_one {
+            self.behind.wake();
+        }
+        had_one
+    }
+
+    fn stand(&self, standing: Standing) {
+        if self.standing.swap(standing) == Standing::Promised {
+            self.behind.wake();
+        }
+    }
+
+    /// A ticket for the end of its promise.
+    pub(crate) fn await_promise(&self) -> Ticket {
+        let ticket = self.behind.ticket();
+        if self.standing() == Standing::Promised { ticket } else { Ticket::new(async {}) }
     }
 }
 

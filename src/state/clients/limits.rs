@@ -6,9 +6,12 @@
 
 use super::{ClientShared, Figures, client_flag};
 use crate::config::{ClientClass, id};
+use crate::memory::{Line, Precedence};
 use crate::ordered::ColdSort;
 use crate::process::unread_for;
 use crate::state::stats::WorkerStats;
+use crate::state::sync::ticket::Ticket;
+use crate::state::sync::worker::present_worker;
 use crate::state::{State, unix_ms};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
@@ -93,7 +96,16 @@ pub(crate) fn may_be_awaited(client: &ClientShared) -> bool {
     )
 }
 
-/// Closes the clients that have stopped reading, for a request that waits for the memory of their replies.
+/// The ticket of a request that has to wait in `line`.
+#[cold]
+pub(crate) fn queue_for_memory(state: &State, line: Line, precedence: &mut Precedence) -> Ticket {
+    let before = *precedence;
+    let call = line.join(present_worker().unwrap_or(0), precedence);
+    state.clients.memory_waits.count.fetch_add((*precedence != before).into(), Relaxed);
+    Ticket::new(call)
+}
+
+/// Closes the clients that have stopped reading, while requests wait for the memory of their replies.
 #[cold]
 pub(crate) fn close_stalled(state: &State, stats: &WorkerStats) {
     let (searched_ms, now_ms) = (&state.clients.memory_waits.searched_ms, unix_ms());

@@ -2,10 +2,12 @@
 
 use super::ClientShared;
 use crate::config::features::{Features, Switches};
+use crate::state::sync::ticket::{Ticket, WaitQueue};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::time::Duration;
 
 /// Which requests are held.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +32,8 @@ pub struct Pause {
     mode: AtomicU8,
     until_ms: AtomicI64,
     held: Mutex<BTreeMap<u64, Arc<ClientShared>>>,
+    /// The held requests of other nodes.
+    waiting: WaitQueue,
     switches: Switches,
 }
 
@@ -82,6 +86,13 @@ impl Pause {
         self.held.lock().insert(client.id, Arc::clone(client));
     }
 
+    /// A ticket for the next change of the pause that is in force at `now_ms`, or for its end.
+    pub(crate) fn ticket(&self, now_ms: i64) -> Ticket {
+        let ticket = self.waiting.ticket();
+        let left_ms = self.at(now_ms).map_or(0, |(_, until_ms)| until_ms - now_ms);
+        ticket.within(Duration::from_millis(left_ms as u64))
+    }
+
     /// Removes a connection that has continued or closed.
     pub(crate) fn release(&self, id: u64) {
         let mut held = self.held.lock();
@@ -96,6 +107,7 @@ impl Pause {
         self.mode.store(mode, Ordering::Release);
         self.switches.set(Features::PAUSE, mode != NONE);
         held.values().for_each(|client| client.wake());
+        self.waiting.wake();
     }
 }
 

@@ -103,6 +103,11 @@ impl Borrowed {
         }
     }
 
+    /// How much longer requests [wait](Verdict::Wait), unless a member says more.
+    pub(crate) fn patience(&self, now_ns: u64) -> std::time::Duration {
+        std::time::Duration::from_nanos(self.service.read().patient_until_ns.saturating_sub(now_ns))
+    }
+
     /// Notes that `node` borrows from this one, and coordinates the `running` transactions.
     pub(crate) fn note_borrower(&self, node: NodeId, running: Vec<u64>, now_ns: u64) {
         self.borrowers.lock().insert(node, (now_ns, running));

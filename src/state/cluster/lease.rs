@@ -114,6 +114,14 @@ impl Cluster {
         now_ns < self.lease.until_ns.load(Ordering::Acquire)
     }
 
+    /// The time until the lease ends unless it is renewed. Without one, that is the length of the next.
+    pub(crate) fn until_lease_ends(&self) -> Duration {
+        match self.lease.until_ns.load(Ordering::Acquire).saturating_sub(self.now_ns()) {
+            0 => self.lease_time(),
+            left_ns => Duration::from_nanos(left_ns),
+        }
+    }
+
     /// Counts how often this node was granted a lease while it had none. Read it before the data: if it has
     /// changed afterwards, the lease had lapsed in between, and the data may be out of date. (A script may
     /// run for longer than a lease lasts.)

@@ -8,6 +8,7 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::pubsub::tracking::ReaderTable;
 use crate::state::replication::effect;
 use crate::state::replication::{Replication, Role};
+use crate::state::sync::ticket::WaitQueue;
 use crate::state::transaction::Ledger;
 use crate::state::warm::notes::Notes;
 use crate::store::db::Db;
@@ -85,6 +86,8 @@ pub struct Partition {
     warm: BTreeMap<usize, Notes>,
     /// Whether a paused script is still using it.
     pub(crate) is_paused: bool,
+    /// The requests that wait until it is refiled, or that script goes on.
+    pub(crate) unsettled: WaitQueue,
     /// What it has added to the node's memory; `None` for a scratch copy.
     pub(super) added: Option<super::usage::Added>,
     pub(in crate::state) compression: crate::state::compression::InPartition,
@@ -107,6 +110,7 @@ impl Partition {
             filing: filing::Filing::default(),
             warm: BTreeMap::new(),
             is_paused: false,
+            unsettled: WaitQueue::new(),
             added: None,
             compression: Default::default(),
         }

@@ -265,12 +265,12 @@ impl State {
         for (number, partition) in &mut locked.held {
             let stamp = table.stamp(*number);
             if std::mem::replace(&mut partition.filing.wanted, stamp) != stamp {
+                partition.unsettled.wake();
                 self.release_clients((*number, partition), &dbs, &before, &locked.sharding);
             }
         }
         drop(locked);
         self.settle_tracking();
-        self.cluster.note_release();
         true
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no flush begins while `held_for` is set.
 
+use crate::state::sync::ticket::{Ticket, WaitQueue};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -17,13 +18,14 @@ pub(crate) struct Flushes {
     held_for: Mutex<Option<u64>>,
     /// Each running flush holds a clone of this, so its reference count tells whether any is running.
     original: Flush,
+    waiting: WaitQueue,
 }
 
 impl Flushes {
-    /// Begins a flush; `None` if it has to wait.
-    pub(crate) fn begin(&self) -> Option<Flush> {
+    /// Begins a flush, unless it has to wait.
+    pub(crate) fn begin(&self) -> Result<Flush, Ticket> {
         let held_for = self.held_for.lock();
-        held_for.is_none().then(|| self.original.clone())
+        if held_for.is_none() { Ok(self.original.clone()) } else { Err(self.waiting.ticket()) }
     }
 
     /// Holds new flushes back for the step that follows `revision`. An earlier hold is not extended, so that flushes can run
@@ -38,6 +40,7 @@ impl Flushes {
     /// Lets new flushes begin again.
     pub(crate) fn release(&self) {
         *self.held_for.lock() = None;
+        self.waiting.wake();
     }
 
     /// Whether flushes are held for the step that follows `revision`, and none is running.
@@ -57,10 +60,12 @@ mod tests {
     fn a_step_waits_for_flushes_and_these_get_a_turn_before_the_next() {
         let flushes = Flushes::default();
         let running = flushes.begin();
-        assert!(flushes.hold(1) && !flushes.allow_step(1) && flushes.begin().is_none());
+        assert!(flushes.hold(1) && !flushes.allow_step(1));
+        let mut ticket = flushes.begin().err().expect("it has to wait");
         drop(running);
         assert!(flushes.allow_step(1) && !flushes.hold(2) && !flushes.allow_step(2));
+        assert!(!ticket.is_called());
         flushes.release();
-        assert!(flushes.begin().is_some());
+        assert!(ticket.is_called() && flushes.begin().is_ok());
     }
 }

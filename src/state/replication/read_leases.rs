@@ -31,6 +31,7 @@ use crate::cluster::metadata::NodeId;
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::sync::event_count::EventCount;
+use crate::state::sync::ticket::WaitQueue;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -75,6 +76,8 @@ pub struct ReadLeases {
     pub(crate) demand: Bell,
     /// Rung by a request that a fresher lease would have helped, to bring the next renewal forward.
     pub(crate) haste: Bell,
+    /// The requests that wait until a renewal has reported what was read here.
+    pub(crate) reported: WaitQueue,
     /// Marks of the scripts that recently turned out to need the primary: see [`ReadLeases::mark_of`].
     primary_only_scripts: [AtomicU64; 32],
 }

@@ -1,6 +1,6 @@
 //! Has another thread do long computing, for which a task or a request waits. This needs no async runtime.
 
-use std::task::Poll;
+use super::ticket::{Ticket, WaitQueue};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -8,8 +8,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// per link at most, and takes no turn.
 static TURN: Semaphore = Semaphore::const_new(1);
 
+/// The jobs that wait for the end of a turn, be that their own.
+static WAITING: WaitQueue = WaitQueue::new();
+
 /// The right to have a thread work for a client. That thread must own it, as it goes on when the client is gone.
-pub(crate) type Turn = SemaphorePermit<'static>;
+pub(crate) struct Turn(Option<SemaphorePermit<'static>>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.take();
+        WAITING.wake();
+    }
+}
 
 /// The result of `work`, which runs on a new thread of this `name`; `None` if that cannot be started.
 pub(crate) async fn compute<R: Send + 'static>(
@@ -24,7 +34,10 @@ pub(crate) async fn compute<R: Send + 'static>(
 
 /// Waits for a transaction's turn. It comes before that of any [`Job`], as others wait for the transaction's keys.
 pub(crate) async fn turn() -> Turn {
-    TURN.acquire().await.expect("it is never closed")
+    // A wait that is given up may pass on a permit, too.
+    let mut turn = Turn(None);
+    turn.0 = TURN.acquire().await.ok();
+    turn
 }
 
 /// Drops something large, for a caller that cannot reach the lazy-free thread.
@@ -53,16 +66,17 @@ impl<R: Send + 'static> Job<R> {
             && let Ok(turn) = TURN.try_acquire()
             && let Some(work) = self.work.take()
         {
-            spawn(self.name, Some(turn), work);
+            spawn(self.name, Some(Turn(Some(turn))), work);
         }
     }
 
-    /// The result, which is `None` if no thread could be started.
-    pub(crate) fn poll(&mut self) -> Poll<Option<R>> {
+    /// The result, which is `None` if no thread could be started, or a ticket for asking again.
+    pub(crate) fn result(&mut self) -> Result<Option<R>, Ticket> {
+        let wakes = WAITING.wakes();
         self.try_to_begin();
         match self.result.try_recv() {
-            Err(TryRecvError::Empty) => Poll::Pending,
-            result => Poll::Ready(result.ok()),
+            Err(TryRecvError::Empty) => Err(wakes.ticket()),
+            result => Ok(result.ok()),
         }
     }
 }

@@ -8,15 +8,15 @@ use super::{KeyLocks, Mode, Place, Record, Status, StoredChange, TransactionId, 
 use crate::memory::{CHANGES, Permit};
 use crate::state::keyspace::partition::{DbKey, PartitionSet, Uncommitted};
 use crate::state::replication::{Waits, effect};
-use crate::state::sync::event_count::EventCount;
+use crate::state::sync::ticket::{Hold, Holds, Ticket, WaitQueue};
 use hashbrown::HashMap;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::time::Duration;
 
-/// How long a waiting request keeps new transactions off its key, in ns. Each retry of the request renews this.
-const WANTED_NS: u64 = 10_000_000;
+/// How long a [rest](Ledger::want_rest) lasts, in ns.
+const REST_NS: u64 = 10_000_000;
 /// How long a prepared claim delays the hand-over of its partition, in ns. The claim can move with the partition, but
 /// then takes longer to finish.
 const HAND_OVER_DELAY_NS: u64 = 400_000_000;
@@ -28,11 +28,32 @@ const MIN_DECISIONS: usize = 32;
 pub struct Ledger {
     pub(crate) claims: Vec<Claim>,
     pub(crate) decisions: HashMap<TransactionId, Decision>,
-    /// Keys whose blocked clients are served when a claim ends.
-    pub(crate) deferred: BTreeSet<DbKey>,
-    /// The keys that plain requests wait for, each with the mode they need and the time in ns when the entry expires.
-    /// The key `None` is the whole partition. Without this, overlapping transactions would starve these requests.
-    wanted: RefCell<BTreeMap<Option<u64>, (Mode, u64)>>,
+    pub(crate) deferred: DeferredKeys,
+    /// The keys that plain requests wait for, with the readers and the writers among these. The key `None` is the whole partition.
+    /// Without this, overlapping transactions would starve these requests.
+    wanted: RefCell<BTreeMap<Option<u64>, [Holds; 2]>>,
+    rest_until_ns: Cell<u64>,
+}
+
+/// The keys whose blocked clients are served when a claim ends. Their holds last until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredKeys {
+    pub(crate) keys: BTreeSet<DbKey>,
+    served: WaitQueue,
+}
+
+impl DeferredKeys {
+    pub(crate) fn hold(&self) -> Hold {
+        self.served.hold()
+    }
+
+    /// Moves the keys to `ready`, and their holds to `taken`, which the caller drops once it has served them.
+    pub(crate) fn take(&mut self, ready: &mut Vec<DbKey>, taken: &mut Vec<DeferredKeys>) {
+        if !self.keys.is_empty() {
+            ready.extend(std::mem::take(&mut self.keys));
+            taken.push(std::mem::take(self));
+        }
+    }
 }
 
 /// The locks, changes and vote that one unfinished transaction has in a partition.
@@ -58,18 +79,8 @@ pub(crate) struct Claim {
     pub(crate) permit: Permit<CHANGES>,
     /// The acknowledgements that make the vote of an ordered transaction durable. The next poll takes and awaits them.
     pub(crate) waits: Option<Box<Waits>>,
-    /// Set while later transactions wait for this one to move in the order or end its turn.
-    pub(crate) awaited: Option<WakeOnDrop>,
-}
-
-/// Dropping this wakes the transactions that wait for a claim.
-#[derive(Default)]
-pub(crate) struct WakeOnDrop(Arc<EventCount>);
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.increase();
-    }
+    /// Those that wait for it. They are woken when its stage, its place or `is_slow` changes, and when it ends.
+    pub(crate) waiting: WaitQueue,
 }
 
 /// How far a claim has come.
@@ -137,6 +148,11 @@ impl fmt::Debug for Claim {
 }
 
 impl Claim {
+    pub(crate) fn enter(&mut self, stage: Stage) {
+        self.stage = stage;
+        self.waiting.wake();
+    }
+
     /// Whether the transaction still holds its locks.
     pub(crate) fn holds(&self) -> bool {
         !matches!(self.stage, Stage::Unconfirmed)
@@ -220,7 +236,7 @@ impl Ledger {
     pub(crate) fn is_empty(&self) -> bool {
         self.claims.is_empty()
             && self.decisions.is_empty()
-            && self.deferred.is_empty()
+            && self.deferred.keys.is_empty()
             && self.wanted.borrow().is_empty()
     }
 
@@ -273,7 +289,7 @@ impl Ledger {
             uncommitted: None,
             permit,
             waits: None,
-            awaited: None,
+            waiting: WaitQueue::new(),
         };
         self.claims.push(claim);
     }
@@ -329,13 +345,13 @@ impl Ledger {
         let moves = |claim: &&mut Claim| claim.place.is_some_and(|proposed| proposed != place);
         let Some(claim) = self.claim_mut(id).filter(moves) else { return false };
         claim.place = Some(place);
-        claim.awaited = None;
+        claim.waiting.wake();
         true
     }
 
-    /// Finds the nearest transaction that may come before `id` on one of its keys. Returns a count that rises above 0
+    /// Finds the nearest transaction that may come before `id` on one of its keys. Returns a ticket that is called
     /// when that one moves in the order or ends; `None` if `id` has its turn.
-    pub(crate) fn predecessor(&mut self, id: TransactionId) -> Option<Arc<EventCount>> {
+    pub(crate) fn predecessor(&self, id: TransactionId) -> Option<Ticket> {
         let claim = self.claim(id).filter(|claim| claim.holds())?;
         let claim_rank = (claim.place?, id);
         let mut nearest = None;
@@ -348,7 +364,7 @@ impl Ledger {
                 nearest = Some((rank, at));
             }
         }
-        Some(Arc::clone(&self.claims[nearest?.1].awaited.get_or_insert_default().0))
+        Some(self.claims[nearest?.1].waiting.ticket())
     }
 
     /// All partitions of the ordered transactions that have yet to run here, and may come no later than `place`.
@@ -391,6 +407,12 @@ impl Ledger {
         self.claims.iter().map(|claim| claim.clash(key, mode, horizon)).max().unwrap_or(Clash::None)
     }
 
+    /// The claim for which such a request has to wait, if any. Of ordered ones, that is the last.
+    pub(crate) fn in_the_way(&self, key: Option<u64>, mode: Mode, horizon: Place) -> Option<&Claim> {
+        let clashing = self.claims.iter().filter(|claim| claim.clash(key, mode, horizon) >= Clash::Ordered);
+        clashing.max_by_key(|claim| (claim.clash(key, mode, horizon), claim.place))
+    }
+
     /// Whether `key` of database `db` must neither be evicted nor expire by itself.
     pub(crate) fn pins(&self, db: usize, key: &[u8]) -> bool {
         !self.claims.is_empty()
@@ -404,38 +426,34 @@ impl Ledger {
             && self.clash(Some(super::fingerprint(db, key)), Mode::Write, Place::LAST) >= Clash::Ordered
     }
 
-    /// Keeps new transactions off `key`, or the whole partition, for a moment: a request waits to use it in this
-    /// `mode`.
-    pub(crate) fn want(&self, key: Option<u64>, mode: Mode, now_ns: u64) {
-        let mut wanted = self.wanted.borrow_mut();
-        let earlier = wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns);
-        let mode = earlier.map_or(mode, |(earlier, _)| earlier.and(mode));
-        wanted.insert(key, (mode, now_ns + WANTED_NS));
+    /// Keeps new transactions off `key`, or the whole partition, until the `hold` is over: a request waits to use it in this `mode`.
+    pub(crate) fn want(&self, key: Option<u64>, mode: Mode, hold: Hold) {
+        self.wanted.borrow_mut().entry(key).or_default()[usize::from(mode != Mode::Read)].add(hold);
     }
 
-    /// Ends a [`Ledger::want`], as a request has got `key` in this `mode`; false if there was none to end.
-    pub(crate) fn note_passed(&self, key: Option<u64>, mode: Mode) -> bool {
-        let mut wanted = self.wanted.borrow_mut();
-        // A write also ends the wait of a reader, because a pop waits as a reader while its list is missing.
-        wanted.get(&key).is_some_and(|(wanted, _)| *wanted == mode || mode == Mode::Write)
-            && wanted.remove(&key).is_some()
+    /// Keeps new transactions from changing keys in place for a moment.
+    pub(crate) fn want_rest(&self, now_ns: u64) {
+        self.rest_until_ns.set(now_ns + REST_NS);
     }
 
-    /// Whether a new transaction has to leave any of these `locks` to a waiting request.
-    pub(crate) fn is_wanted(&self, locks: &KeyLocks, now_ns: u64) -> bool {
-        let wanted = self.wanted.borrow();
-        if locks.is_whole {
-            return wanted.values().any(|(_, until_ns)| now_ns < *until_ns);
+    /// A ticket if a new transaction has to leave any of these `locks` to somebody who waits.
+    pub(crate) fn await_wanted(&self, locks: &KeyLocks, now_ns: u64) -> Option<Ticket> {
+        let rest_ns = self.rest_until_ns.get().saturating_sub(now_ns);
+        if rest_ns > 0 && (locks.is_whole || locks.iter().any(|(_, mode)| mode == Mode::Write)) {
+            return Some(Ticket::uncalled().within(Duration::from_nanos(rest_ns)));
         }
-        let mode_of =
-            |key| wanted.get(&key).filter(|(_, until_ns)| now_ns < *until_ns).map(|(mode, _)| *mode);
-        // A reader of the whole partition only waits for changes in place, which ordered keys never have for long.
-        let excludes_whole =
-            |mode| mode_of(None).is_some_and(|whole| whole == Mode::Write || mode == Mode::Write);
-        !wanted.is_empty()
-            && locks.iter().any(|(key, mode)| {
-                excludes_whole(mode) || mode_of(key).is_some_and(|other| other.excludes(mode))
-            })
+        let wanted = &mut *self.wanted.borrow_mut();
+        let of = |[readers, writers]: &mut [Holds; 2], excludes_readers: bool| {
+            writers.last().or_else(|| readers.last().filter(|_| excludes_readers)).map(Hold::ticket)
+        };
+        if locks.is_whole || wanted.is_empty() {
+            return wanted.values_mut().find_map(|holds| of(holds, true));
+        }
+        locks.iter().find_map(|(key, mode)| {
+            // A reader of the whole partition only waits for changes in place, which ordered keys never have for long.
+            let whole = wanted.get_mut(&None).and_then(|holds| of(holds, mode == Mode::Write));
+            whole.or_else(|| of(wanted.get_mut(&key)?, Mode::Read.excludes(mode)))
+        })
     }
 
     /// Appends the effects that give a replica the prepared claims and the decisions.
@@ -448,9 +466,9 @@ impl Ledger {
     }
 
     /// Forgets the requests that no longer wait, and frees what a burst of decisions has left.
-    pub(crate) fn tidy(&mut self, now_ns: u64) {
+    pub(crate) fn tidy(&mut self) {
         self.decisions.shrink_to(MIN_DECISIONS.max(4 * self.decisions.len()));
-        self.wanted.get_mut().retain(|_, (_, until_ns)| now_ns < *until_ns);
+        self.wanted.get_mut().retain(|_, both| both.iter_mut().any(|holds| holds.last().is_some()));
     }
 
     /// Whether a transaction uses the partition, and is likely to release it soon.

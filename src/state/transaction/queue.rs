@@ -15,11 +15,12 @@ use super::{Locks, TransactionId};
 use crate::cluster::metadata::PARTITIONS;
 use crate::state::cluster::awaited::{Senders, Status};
 use crate::state::sync::event_count::EventCount;
+use crate::state::sync::ticket::{Hold, Holds};
 use crossbeam::utils::CachePadded;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// Cancellations are sharded by transaction number. The count is prime, as all those numbers are even.
 const SHARDS: u64 = 61;
@@ -31,8 +32,9 @@ pub(crate) struct Queue {
     /// For each partition, how many of them want locks in it.
     waiters: Box<[AtomicU32]>,
     cancelled: Box<[CachePadded<Mutex<Cancelled>>]>,
-    /// Until when transactions do not begin here, in ns.
-    held_back_until_ns: AtomicU64,
+    /// The requests on the whole keyspace for which transactions do not begin here, and whether there may be any.
+    holds: Mutex<Holds>,
+    has_holds: AtomicBool,
 }
 
 struct Entry {
@@ -65,7 +67,8 @@ impl Default for Queue {
             entries: Mutex::default(),
             waiters: (0..PARTITIONS).map(|_| AtomicU32::new(0)).collect(),
             cancelled: (0..SHARDS).map(|_| CachePadded::default()).collect(),
-            held_back_until_ns: AtomicU64::new(0),
+            holds: Mutex::default(),
+            has_holds: AtomicBool::new(false),
         }
     }
 }
@@ -96,15 +99,23 @@ impl Queue {
         Waiting { queue: self, entry }
     }
 
-    /// Keeps transactions from beginning here until the time `ns`. A request on the whole keyspace needs a moment at
-    /// which no transaction is under way, which would never come under load.
-    pub(crate) fn hold_back_until(&self, ns: u64) {
-        self.held_back_until_ns.store(ns, Ordering::Relaxed);
+    /// Keeps transactions from beginning here. A request on the whole keyspace needs a moment at which no transaction is under way,
+    /// which would never come under load.
+    pub(crate) fn hold_back(&self, hold: Hold) {
+        let mut holds = self.holds.lock();
+        holds.add(hold);
+        self.has_holds.store(true, Ordering::Relaxed);
     }
 
-    /// Whether transactions do not begin here at present.
-    pub(crate) fn is_held_back(&self, now_ns: u64) -> bool {
-        now_ns < self.held_back_until_ns.load(Ordering::Relaxed)
+    /// What keeps transactions from beginning here, if anything.
+    pub(crate) fn hold(&self) -> Option<Hold> {
+        if !self.has_holds.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut holds = self.holds.lock();
+        let last = holds.last().cloned();
+        self.has_holds.store(last.is_some(), Ordering::Relaxed);
+        last
     }
 
     /// Cancels `id`: from now on it neither waits nor locks anything.
@@ -178,10 +189,10 @@ impl Waiting<'_> {
         !before.any(|entry| entry.locks.excludes(&self.entry.locks))
     }
 
-    /// Ready once it is this transaction's turn, or the transaction has ended.
-    pub(crate) async fn turn(&self) {
+    /// Ready once the transaction has ended or, unless it `was_first` already, it is its turn.
+    pub(crate) async fn changed(&self, was_first: bool) {
         let is_cancelled = || self.queue.is_cancelled(self.entry.id);
-        self.entry.changes.wait_for(|_| self.is_first() || is_cancelled()).await;
+        self.entry.changes.wait_for(|_| (!was_first && self.is_first()) || is_cancelled()).await;
     }
 }
 

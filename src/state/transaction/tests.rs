@@ -3,6 +3,7 @@ mod formats;
 use super::Mode::{Ordered, Read, Write};
 use super::*;
 use crate::state::keyspace::partition::PartitionSet;
+use crate::state::sync::ticket::Ticket;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -144,21 +145,27 @@ fn a_request_passes_ordered_transactions_above_its_horizon() {
 }
 
 #[test]
-fn a_waiting_request_keeps_transactions_away_until_it_passes_or_stops_asking() {
+fn a_waiting_request_keeps_transactions_away_until_it_drops_its_ticket() {
     let mut ledger = Ledger::default();
-    let barred =
-        |key, now_ns| [Read, Write, Ordered].map(|mode| ledger.is_wanted(&keys(&[(key, mode)]), now_ns));
-    ledger.want(Some(7), Read, 0);
+    let barred = |key, now_ns| {
+        [Read, Write, Ordered].map(|mode| ledger.await_wanted(&keys(&[(key, mode)]), now_ns).is_some())
+    };
+    let [reader, writer] = [(); 2].map(|()| Ticket::uncalled());
+    ledger.want(Some(7), Read, reader.hold());
     assert_eq!([barred(7, 0), barred(8, 0)], [[false, true, true], [false; 3]]);
-    ledger.want(Some(7), Write, 0);
-    assert!(!ledger.note_passed(Some(7), Read), "the writer still waits");
-    assert_eq!(barred(7, 0), [true; 3]);
-    assert!(ledger.note_passed(Some(7), Write) && ledger.is_empty());
-    ledger.want(None, Read, 0);
+    ledger.want(Some(7), Write, writer.hold());
+    let mut behind = ledger.await_wanted(&keys(&[(7, Read)]), 0).expect("the writer waits");
+    assert_eq!((barred(7, SECOND), behind.is_called()), ([true; 3], false));
+    drop(writer);
+    assert_eq!((barred(7, 0), behind.is_called()), ([false, true, true], true));
+    ledger.want(None, Read, reader.hold());
     assert_eq!(barred(8, 0), [false, true, false]);
-    ledger.want(None, Write, 0);
-    assert_eq!([barred(8, 0), barred(8, SECOND)], [[true; 3], [false; 3]]);
-    ledger.tidy(SECOND);
+    ledger.want(None, Write, reader.hold());
+    assert_eq!(barred(8, 0), [true; 3]);
+    drop(reader);
+    ledger.want_rest(0);
+    assert_eq!([barred(8, 0), barred(8, SECOND)], [[false, true, false], [false; 3]]);
+    ledger.tidy();
     assert!(ledger.is_empty());
 }
 
@@ -174,7 +181,7 @@ fn the_status_follows_a_transaction_to_its_commit() {
     ledger
         .decisions
         .insert(id(0), Decision { partitions: ballot.partitions, record: Some(record.clone()), since_ns: 0 });
-    ledger.tidy(u64::MAX);
+    ledger.tidy();
     assert_eq!(ledger.status(id(0)), Status::Committed(record));
 }
 

@@ -7,6 +7,7 @@ use crate::memory::{self, For, SMALL_BYTES};
 use crate::state::State;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::sync::event_count::EventCount;
+use crate::state::sync::ticket::Ticket;
 use crate::store::entry::Entry;
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex};
@@ -261,14 +262,25 @@ impl Fetches {
         !self.are_awaited()
     }
 
+    /// A ticket for the end of all awaited fetches. Afterwards [`Fetches::have_ended`] makes room for the next ones.
+    pub(crate) fn ticket(&self) -> Ticket {
+        let awaited = self.0.as_ref().map_or_else(Vec::new, |joined| joined.awaited.clone());
+        let listing = self.0.as_ref().and_then(|joined| joined.listing.clone());
+        Ticket::new(async move {
+            // The last one to begin tends to end last.
+            for fetch in awaited.into_iter().rev() {
+                fetch.ended.wait_for(|ended| ended == 1).await;
+            }
+            if let Some((listing, true)) = listing {
+                listing.ended().await;
+            }
+        })
+    }
+
     /// Waits until all awaited fetches have ended.
     pub(crate) async fn ended(&mut self) {
         while !self.have_ended() {
-            if let Some(fetch) = self.0.as_ref().and_then(|joined| joined.awaited.last()) {
-                fetch.ended.wait_for(|ended| ended == 1).await;
-            } else if let Some((listing, _)) = self.0.as_ref().and_then(|joined| joined.listing.as_ref()) {
-                listing.ended().await;
-            }
+            self.ticket().called().await;
         }
     }
 }

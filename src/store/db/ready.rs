@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
 /// Writes wait for a request only if it has looked after its value this recently. It may itself be waiting for them.
-const ABSENCE_NS: u64 = 1_000_000_000;
+pub(crate) const ABSENCE_NS: u64 = 1_000_000_000;
 
 /// The results of work on a value.
 #[derive(Default)]
@@ -50,9 +50,9 @@ impl Db {
         true
     }
 
-    /// Whether a write to a key with hash `h` should wait, as it would spoil the work of a request.
-    pub(crate) fn is_attended(&self, h: u32, now_ns: u64) -> bool {
-        self.owned_shelves().any(|listed| listed.h == h && now_ns < listed.attended_ns + ABSENCE_NS)
+    /// Until when a write to a key with hash `h` should wait, if it would spoil the work of a request.
+    pub(crate) fn attended_until_ns(&self, h: u32) -> Option<u64> {
+        self.owned_shelves().find(|listed| listed.h == h).map(|listed| listed.attended_ns + ABSENCE_NS)
     }
 
     /// Takes what has been made of the value of `key`.

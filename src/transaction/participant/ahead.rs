@@ -1,34 +1,31 @@
 //! Saves, decodes, encodes and copies the large values of a step before it takes its locks, while other requests go on.
 
-use super::RETRY_DELAY;
 use crate::engine::admit::disk::{saves_key, saves_large_value};
 use crate::engine::replay::ahead;
-use crate::engine::run::ahead::Pause;
 use crate::engine::run::ahead::moving::{Move, Moving, Wants};
 use crate::engine::table;
 use crate::state::transaction::{Step, Values, Work};
 use crate::state::{State, unix_ms};
 use crate::store::hasher::hash;
 use crate::transaction::Net;
-use std::time::Duration;
 
 /// Saves the large values that `step` will change for a snapshot that is being taken, while others go on.
 pub(super) async fn save_for_snapshot(net: &Net, step: &Step) {
     for work in &step.work {
         if let Work::Apply(number, change) = work {
             for (db, key) in &change.keys {
-                while let Some(delay) = saves_key(&net.worker().state, *number, *db, hash(key)) {
-                    net.sleep(delay).await;
+                while let Some(pause) = saves_key(&net.worker().state, *number, *db, hash(key)) {
+                    pause.pass().await;
                 }
             }
         }
         let Work::Call(call) = work else { continue };
         let Ok(row) = table::find(call.args.as_args()) else { continue };
         while row.command.may_change()
-            && let Some(delay) =
+            && let Some(pause) =
                 saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
         {
-            net.sleep(delay).await;
+            pause.pass().await;
         }
     }
 }
@@ -53,7 +50,7 @@ pub(super) async fn prepare_moves(net: &Net, step: &Step) -> Vec<Moving> {
     let mut moves = plan(state, step);
     for moving in &mut moves {
         while let Some(pause) = moving.step(state) {
-            net.sleep(if matches!(pause, Pause::Wait) { RETRY_DELAY } else { Duration::ZERO }).await;
+            pause.pass().await;
         }
     }
     moves

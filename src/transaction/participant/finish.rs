@@ -109,14 +109,14 @@ pub(in crate::transaction) async fn await_turn(
         for (_, partition) in &mut held {
             partition.ledger_mut().put_at(id, place);
         }
-        let Some(predecessor) =
-            held.iter_mut().find_map(|(_, partition)| partition.ledger_mut().predecessor(id))
+        let Some(mut predecessor) =
+            held.iter().find_map(|(_, partition)| partition.ledger()?.predecessor(id))
         else {
             return Some(held);
         };
         drop(held);
         let left = Duration::from_nanos(TURN_TIMEOUT_NS.checked_sub(cluster.now_ns() - began_ns)?);
-        within(net, left, predecessor.wait_for(|count| count != 0)).await?;
+        within(net, left, predecessor.called()).await?;
     }
 }
 
@@ -302,10 +302,9 @@ impl<'n> Response<'n> {
         let ledger = partition.ledger_mut();
         ledger.decisions.insert(id, decision);
         let claim = ledger.claim_mut(id).expect("it has its turn");
-        claim.stage = Stage::Unconfirmed;
+        claim.enter(Stage::Unconfirmed);
         claim.since_ns = since_ns;
         claim.waits = None;
-        claim.awaited = None;
         self.note_release(partition);
     }
 

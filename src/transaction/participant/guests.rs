@@ -202,7 +202,7 @@ fn is_ready(state: &State, partition: &mut Partition, waiter: &Waiter, question:
     }
     if partition.ledger().is_some_and(|ledger| ledger.pins(db, key)) {
         // A transaction has locked the key, so its value says nothing yet. Look again when the lock is released.
-        partition.ledger_mut().deferred.insert(key_of(waiter));
+        partition.ledger_mut().deferred.keys.insert(key_of(waiter));
         if guest.standing() == Standing::Passed {
             guest.sleep();
         }

@@ -4,15 +4,11 @@ use super::serves;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::completions::Attempt;
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Answer, Claim, Mode, Step};
-use crate::transaction::{Net, within};
+use crate::transaction::Net;
 use std::time::Duration;
 
-/// Delay before the first transaction in the queue checks its keys again, unless a lock is released earlier.
-const FIRST_DELAY: Duration = Duration::from_millis(1);
-/// Delay before a transaction further back in the queue checks its keys again. It may find that their partition has
-/// moved.
-const QUEUED_DELAY: Duration = Duration::from_millis(50);
 /// Up to this age, in ns, a transaction that already holds locks lets waiting plain requests go first on further keys.
 const YOUNG_NS: u64 = 1_000_000_000;
 /// How many contended keys an answer names at most.
@@ -55,9 +51,9 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answ
         };
         let mut in_the_way = obstacle(net, step, &held, now_ns)?;
         if !is_first {
-            in_the_way = Some(Obstacle::Older);
+            in_the_way = Some((Obstacle::Older, Ticket::uncalled()));
         }
-        let left_ns = match in_the_way {
+        let (left_ns, ticket) = match in_the_way {
             None => {
                 let wanted = std::mem::take(&mut step.wanted);
                 let mut expired_ms = 0;
@@ -69,35 +65,39 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answ
                 step.held.extend(&partitions);
                 return Ok(Acquired { waited_ns: now_ns - began_ns, expired_ms });
             }
-            Some(Obstacle::Younger) => {
+            Some((Obstacle::Younger, ticket)) => {
                 behind_older_since_ns = None;
-                step.patience.younger_ns.saturating_sub(now_ns - began_ns)
+                (step.patience.younger_ns.saturating_sub(now_ns - began_ns), ticket)
             }
-            Some(Obstacle::Older) => {
+            Some((Obstacle::Older, ticket)) => {
                 let since_ns = *behind_older_since_ns.get_or_insert(now_ns);
-                step.patience.older_ns.saturating_sub(now_ns - since_ns)
+                (step.patience.older_ns.saturating_sub(now_ns - since_ns), ticket)
             }
         };
         if left_ns == 0 {
             return Err(Answer::Contended(contended(step, &held)));
         }
-        let releases = cluster.watch_releases();
         drop(held);
         let queued = queued
             .get_or_insert_with(|| cluster.reserving.join_by_age(step.id, step.age, step.wanted.clone()));
-        let left = Duration::from_nanos(left_ns);
-        if is_first {
-            within(net, FIRST_DELAY.min(left), cluster.released(releases)).await;
-        } else {
-            within(net, QUEUED_DELAY.min(left), queued.turn()).await;
+        let mut ticket = ticket.within(Duration::from_nanos(left_ns));
+        tokio::select! {
+            biased;
+            () = net.worker().wait(&mut ticket) => {}
+            () = queued.changed(is_first) => {}
         }
         is_first = queued.is_first();
     }
 }
 
-/// What is in the way of `step` in the `held` partitions, apart from the queue. An error is the answer with which the
+/// What is in the way of `step` in the `held` partitions, apart from the queue, and a ticket for its end. An error is the answer with which the
 /// step is refused.
-fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Option<Obstacle>, Answer> {
+fn obstacle(
+    net: &Net,
+    step: &Step,
+    held: &Held<'_>,
+    now_ns: u64,
+) -> Result<Option<(Obstacle, Ticket)>, Answer> {
     let state = &*net.worker().state;
     let (regions, refiles) = step.under();
     let is_misfiled = !refiles && held.iter().any(|(_, partition)| partition.is_misfiled());
@@ -112,8 +112,8 @@ fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Opti
     // A refiling never gives way, as the waiting request may depend on it. Nor does an old transaction, or a long
     // script would never end.
     let gives_way = || !refiles && (step.is_first || net.unix_ns().saturating_sub(step.age) < YOUNG_NS);
-    let is_held_back = step.held.is_empty() && state.cluster.reserving.is_held_back(now_ns) && gives_way();
-    let mut obstacle = is_held_back.then_some(Obstacle::Older);
+    let hold = state.cluster.reserving.hold().filter(|_| step.held.is_empty() && gives_way());
+    let mut obstacle = hold.map(|hold| (Obstacle::Older, hold.ticket()));
     for ((number, partition), locks) in held.iter().zip(step.wanted.0.values()) {
         let is_new = !step.held.contains(*number);
         let is_over = if is_new { is_late(step, partition) } else { !partition.is_open_to(step.id) };
@@ -125,18 +125,24 @@ fn obstacle(net: &Net, step: &Step, held: &Held<'_>, now_ns: u64) -> Result<Opti
         }
         let is_closing =
             is_new && partition.replication.as_ref().is_some_and(|replication| replication.is_closing);
-        let is_wanted =
-            is_new && partition.ledger().is_some_and(|ledger| ledger.is_wanted(locks, now_ns)) && gives_way();
-        if is_closing || is_wanted {
-            obstacle = Some(Obstacle::Older);
+        if is_closing {
+            obstacle = Some((Obstacle::Older, Ticket::uncalled()));
         }
         let Some(ledger) = partition.ledger() else { continue };
+        if is_new
+            && let Some(ticket) = ledger.await_wanted(locks, now_ns)
+            && gives_way()
+        {
+            obstacle = Some((Obstacle::Older, ticket));
+        }
         for rival in ledger.rivals(step.id, locks) {
             if rival.is_slow && !is_earlier_attempt(rival, step) {
                 return Err(Answer::Slow);
             }
-            obstacle =
-                obstacle.max(Some(if rival.age > step.age { Obstacle::Younger } else { Obstacle::Older }));
+            let kind = if rival.age > step.age { Obstacle::Younger } else { Obstacle::Older };
+            if obstacle.as_ref().is_none_or(|(worst, _)| kind > *worst) {
+                obstacle = Some((kind, rival.waiting.ticket()));
+            }
         }
     }
     Ok(obstacle)

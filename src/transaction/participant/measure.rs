@@ -1,7 +1,6 @@
 //! Measures the keys with a prefix. It works in short slices, between which keys may change, so the result is an
 //! estimate.
 
-use super::RETRY_DELAY;
 use crate::state::State;
 use crate::state::keyspace::evict::Scope;
 use crate::state::transaction::Answer;
@@ -36,8 +35,10 @@ pub(super) async fn measure(
                 return Answer::Elsewhere;
             }
             if partition.is_misfiled() && cluster.now_ns() < until_ns {
+                let left = Duration::from_nanos(until_ns.saturating_sub(cluster.now_ns()));
+                let mut ticket = partition.unsettled.ticket().within(left);
                 drop(partition);
-                net.sleep(RETRY_DELAY).await;
+                net.worker().wait(&mut ticket).await;
                 continue;
             }
             let next = partition.measure(db, prefix, from, &mut usage);

@@ -126,6 +126,7 @@ async fn look_after(net: &Net, id: TransactionId, overdue: Overdue) {
         for mut partition in overdue.open.iter().filter_map(|number| state.keyspace.try_enter(number)) {
             if let Some(claim) = partition.ledger_mut().claim_mut(id).filter(|claim| claim.is_open()) {
                 claim.is_slow = is_slow;
+                claim.waiting.wake();
             }
         }
         return;
@@ -218,7 +219,7 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
     let state = &*worker.state;
     let mut transactions = BTreeMap::<TransactionId, Overdue>::new();
     let mut is_misfiled = false;
-    let mut ready = Vec::new();
+    let (mut ready, mut deferred) = (Vec::new(), Vec::new());
     for number in 0..=u8::MAX {
         let Some(mut partition) = state.keyspace.try_enter(number).filter(|partition| !partition.is_paused)
         else {
@@ -233,8 +234,8 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
             collect(state, (number, &mut partition), &mut transactions);
         }
         let ledger = partition.ledger_mut();
-        ready.extend(std::mem::take(&mut ledger.deferred));
-        ledger.tidy(state.cluster.now_ns());
+        ledger.deferred.take(&mut ready, &mut deferred);
+        ledger.tidy();
         if ledger.is_empty() {
             partition.drop_ledger();
         }
@@ -261,7 +262,6 @@ fn end_needless_claims(state: &State, partition: &mut Partition) {
     });
     for id in Vec::from_iter(needless.map(|claim| claim.id)) {
         partition.abort(id);
-        state.cluster.note_release();
     }
 }
 

@@ -139,10 +139,10 @@ impl Response<'_> {
         let claim = partition.ledger_mut().claim_mut(step.id).expect("it is open");
         let change =
             claim.uncommitted.as_mut().map(|uncommitted| uncommitted.take_change(step.caller.client));
-        claim.stage = Stage::Prepared(Box::new(Prepared {
+        claim.enter(Stage::Prepared(Box::new(Prepared {
             change: change.unwrap_or_default(),
             terms: Terms::Vote(vote),
-        }));
+        })));
         claim.since_ns = self.state().cluster.now_ns();
         claim.age = u64::MAX;
         claim.is_slow = false;

@@ -368,6 +368,6 @@ fn serve_at_release(state: &State, held: &mut Held, ready: Vec<DbKey>) {
     for (db, key) in ready {
         let number = state.keyspace.partition_of(db, &key);
         let at = held.iter().position(|(other, _)| *other == number).unwrap_or(0);
-        held[at].1.ledger_mut().deferred.insert((db, key));
+        held[at].1.ledger_mut().deferred.keys.insert((db, key));
     }
 }

@@ -1,10 +1,10 @@
 //! Checks the keys of a snapshot against upstream (`state/warm/notes/suspects.rs`): fetches those that no client asks for, and
 //! finds out whether a key that a server lacks was deleted, and whether one that it has may be outdated.
 
-use super::write_backs::LOCK_DELAY;
 use super::{Failed, Found, identity, redis};
 use crate::client::memcached::stat;
 use crate::config::upstream::Kind;
+use crate::engine::place::locked::await_visit;
 use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::stats::WorkerStats;
@@ -68,15 +68,17 @@ async fn check(net: &Net, stats: &WorkerStats, number: u8, db: usize) {
 
 /// Locks a partition once no transaction or script is using it.
 async fn enter(net: &Net, number: u8) -> Guard<'_> {
+    let mut ticket;
     loop {
-        let state = &net.worker().state;
-        if let Some(partition) = state.keyspace.try_enter(number) {
-            if !partition.is_reserved() && !partition.is_paused {
-                return partition;
-            }
-            partition.want_whole(Mode::Write, state.cluster.now_ns());
-        }
-        net.sleep(LOCK_DELAY).await;
+        let Some(partition) = net.worker().state.keyspace.try_enter(number) else {
+            net.give_way().await;
+            continue;
+        };
+        ticket = await_visit(&partition, Mode::Write)
+            .or_else(|| partition.is_paused.then(|| partition.unsettled.ticket()));
+        let Some(ticket) = &mut ticket else { return partition };
+        drop(partition);
+        net.worker().wait(ticket).await;
     }
 }
 

@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::any::Any;
 use std::sync::Arc;
-use std::task::Poll;
 
 /// The visits that a worker makes itself, which take 10 to 30 ms.
 const WORKER_VISITS: usize = 500_000;
@@ -134,10 +133,13 @@ impl Evaluating {
                 let own = Arc::clone(snapshot);
                 *self =
                     Evaluating::Running(Arc::clone(snapshot), Job::start("paths", move || own.evaluate()));
-                Some(Pause::Wait)
+                self.step()
             }
             Evaluating::Running(snapshot, job) => {
-                let Poll::Ready(outcome) = job.poll() else { return Some(Pause::Wait) };
+                let outcome = match job.result() {
+                    Ok(outcome) => outcome,
+                    Err(ticket) => return Some(Pause::Wait(ticket)),
+                };
                 *self = Evaluating::Over(Arc::clone(snapshot), outcome);
                 None
             }

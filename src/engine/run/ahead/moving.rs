@@ -15,14 +15,28 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::replication::effect;
 use crate::state::snapshots::DumpNotice;
 use crate::state::sync::elsewhere::{self, Job};
-use crate::store::db::{Ready, Shelf};
+use crate::state::sync::ticket::{Ticket, WaitQueue};
+use crate::store::db::{ABSENCE_NS, Db, Ready, Shelf};
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::rdb::Dump;
 use crate::store::rdb::file::Record;
 use crate::store::table::Keyed;
 use shoal_protocol::resp::Args;
-use std::task::Poll;
+use std::time::Duration;
+
+/// How often a request looks after its value while it waits.
+pub(super) const RENEWAL: Duration = Duration::from_nanos(ABSENCE_NS / 2);
+
+/// Those that wait for the value of any such request. Few run at once, as each needs much memory.
+static WAITING: WaitQueue = WaitQueue::new();
+
+/// A ticket if a request works on a value of `table` whose key has the hash `h`.
+pub(in crate::engine) fn await_shelf(table: &Db, h: u32) -> Option<Ticket> {
+    let wakes = WAITING.wakes();
+    let left_ns = table.attended_until_ns(h)?.checked_sub(uptime_ns())?;
+    Some(wakes.ticket().within(Duration::from_nanos(left_ns)))
+}
 
 /// Which parts of a [`Ready`] a command will use.
 #[derive(Clone, Copy)]
@@ -120,7 +134,7 @@ impl Moving {
             return None;
         }
         let number = state.keyspace.partition_of(self.db, &self.key);
-        let Some(mut partition) = state.keyspace.try_enter(number) else { return Some(Pause::Wait) };
+        let Some(mut partition) = state.keyspace.try_enter(number) else { return Some(Pause::Turn) };
         let pause = self.step_in(state, &mut partition);
         drop(partition);
         if pause.is_none() {
@@ -135,7 +149,7 @@ impl Moving {
         let h = hash(&self.key);
         let now_ns = uptime_ns();
         match self.stage {
-            Stage::Planned if table.is_attended(h, now_ns) => return Some(Pause::Wait),
+            Stage::Planned if let Some(ticket) = await_shelf(table, h) => return Some(Pause::Wait(ticket)),
             Stage::Planned => table.list_shelf(h, &self.key, &self.shelf, now_ns),
             _ => table.attend(&self.shelf, now_ns).then_some(())?,
         }
@@ -159,13 +173,13 @@ impl Moving {
                 let encoded = std::mem::take(out);
                 if self.wants.copy {
                     self.stage = Stage::Decoding(self.decode(state, encoded));
-                    return Some(Pause::Wait);
+                    return Some(Pause::Turn);
                 }
                 Ready { encoded: self.wants.encoded.then_some(encoded), copy: None }
             }
-            Stage::Decoding(job) => match job.poll() {
-                Poll::Ready(ready) => ready?,
-                Poll::Pending => return Some(Pause::Wait),
+            Stage::Decoding(job) => match job.result() {
+                Ok(ready) => ready?,
+                Err(ticket) => return Some(Pause::Wait(ticket.within(RENEWAL))),
             },
             Stage::Over => return None,
         };
@@ -185,9 +199,12 @@ impl Moving {
 
 impl Drop for Moving {
     fn drop(&mut self) {
-        if let Some(unused) = self.shelf.lock().copy.take() {
+        let shelf = std::mem::take(&mut self.shelf);
+        if let Some(unused) = shelf.lock().copy.take() {
             elsewhere::free(unused);
         }
+        drop(shelf);
+        WAITING.wake();
     }
 }
 

@@ -12,7 +12,6 @@ use crate::store::entry::ValueRef;
 use crate::store::rdb::{self, Leniency, RestoreError, Room, Value};
 use shoal_protocol::resp::Args;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 
 /// A shorter payload is decoded by its worker.
 const MIN_BYTES: usize = 256 << 10;
@@ -75,10 +74,13 @@ impl Restoring {
                 // From here on, a `Room` watches the memory.
                 drop(std::mem::take(memory));
                 *self = Restoring::Decoding(decode(state, std::mem::take(payload), *is_sent));
-                Some(Pause::Wait)
+                self.step(state, args)
             }
             Restoring::Decoding(job) => {
-                let Poll::Ready(restored) = job.poll() else { return Some(Pause::Wait) };
+                let restored = match job.result() {
+                    Ok(restored) => restored,
+                    Err(ticket) => return Some(Pause::Wait(ticket)),
+                };
                 *self = Restoring::Over(restored.flatten());
                 None
             }

@@ -16,6 +16,7 @@ use crate::state::clients::guests::{Guest, Standing};
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
+use crate::state::sync::ticket::Ticket;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
 use crate::store::value::Object;
@@ -178,7 +179,7 @@ pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
         })
 }
 
-/// Call this before a request runs: it uses up the promises made to it. Returns false if it must first wait for a
+/// Call this before a request runs: it uses up the promises made to it. Returns a ticket if it must first wait for a
 /// guest's attempt.
 #[inline]
 pub(crate) fn take_turn(
@@ -187,64 +188,82 @@ pub(crate) fn take_turn(
     command: &Command,
     args: Args,
     held: &Held<'_>,
-) -> bool {
+) -> Option<Ticket> {
     if command.flags.has(flag::BLOCKING) {
-        return !client.is_peer() || redeem(state, client, command, args, held);
+        return if client.is_peer() { redeem(state, client, command, args, held) } else { None };
     }
-    !would_forestall(state, client, command, args, held)
+    await_own_promise(state, client, command, args, held)
 }
 
-/// Whether a command would see or remove what its client's own push has promised to a guest.
+/// A ticket if a command would see or remove what its client's own push has promised to a guest.
 #[inline]
-pub(crate) fn would_forestall(
+pub(crate) fn await_own_promise(
     state: &State,
     client: &Client,
     command: &Command,
     args: Args,
     held: &Held<'_>,
-) -> bool {
-    command.group != Group::String
-        && held.iter().any(|(_, partition)| partition.awaited_len() > 0)
-        && meets_own_promise(state, client, command, args, held)
+) -> Option<Ticket> {
+    if command.group == Group::String || held.iter().all(|(_, partition)| partition.awaited_len() == 0) {
+        return None;
+    }
+    find_own_promise(state, client, command, args, held)
 }
 
 #[inline(never)]
-fn meets_own_promise(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> bool {
-    let is_own = |guest: &Guest| {
+fn find_own_promise(
+    state: &State,
+    client: &Client,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+) -> Option<Ticket> {
+    let is_own = |guest: &&Guest| {
         guest.standing() == Standing::Promised && guest.woken_by.load(Relaxed) == client.author.client
     };
-    let mut meets = false;
+    let mut met = None;
     spec::visit(command, args, &mut |at, usage| {
         // A pipeline of pushes must not take a round trip for each.
         if usage.iter().any(|usage| matches!(usage, Usage::RO | Usage::RM | Usage::OW | Usage::Delete))
             && let Some(key) = args.get(at)
             && let Some(partition) = queue_of(held, state, client.db, key)
         {
-            meets |= partition.waiters(client.db, key).flat_map(|waiter| &waiter.guest).any(is_own);
+            met = partition
+                .waiters(client.db, key)
+                .flat_map(|waiter| &waiter.guest)
+                .filter(is_own)
+                .last()
+                .or(met);
         }
     });
-    meets
+    met.map(Guest::await_promise)
 }
 
 #[inline(never)]
-fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> bool {
+fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &Held<'_>) -> Option<Ticket> {
     let is_own = |it: &Waiter| it.author == client.author && it.standing() == Some(Standing::Promised);
     let db = client.db;
     let mut own = Vec::new();
-    let mut is_delayed = false;
+    let mut ahead = None;
     spec::visit(command, args, &mut |at, _| {
         if let Some(partition) = queue_of(held, state, db, &args[at])
             && let Some(waiter) = partition.waiters(db, &args[at]).find(|waiter| is_own(waiter))
         {
-            is_delayed |= Promised::before(partition, db, &args[at], is_own).delays(command, args);
+            let mut promised = Promised::default();
+            for other in partition.waiters(db, &args[at]).take_while(|other| !is_own(other)) {
+                promised.add(other);
+                if promised.delays(command, args) {
+                    ahead = other.guest.as_ref();
+                    break;
+                }
+            }
             own.extend(&waiter.guest);
         }
     });
-    // `pass` changes each guest, so this must not stop at the first.
-    if !is_delayed && own.iter().filter(|guest| guest.pass()).count() > 0 {
-        state.cluster.note_release();
+    if ahead.is_none() {
+        own.into_iter().for_each(|guest| _ = guest.pass());
     }
-    !is_delayed
+    ahead.map(Guest::await_promise)
 }
 
 /// Puts a guest back to sleep after its attempt has found nothing at `key`. It keeps its place in the queue.

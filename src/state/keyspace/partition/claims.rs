@@ -5,6 +5,7 @@
 
 use super::Partition;
 use crate::state::replication::Waits;
+use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Claim, Ledger, Mode, Stage, TransactionId, fingerprint};
 use crate::store::db::Gone;
 use crate::store::entry::Entry;
@@ -64,18 +65,32 @@ impl Partition {
         self.is_dirty() || (self.is_led() && is_behind)
     }
 
-    /// Keeps new transactions away for a moment, for somebody who waits to use all keys in this `mode`.
-    pub(crate) fn want_whole(&self, mode: Mode, now_ns: u64) {
-        if let Some(ledger) = self.ledger() {
-            ledger.want(None, mode, now_ns);
-        }
+    /// Whether somebody who uses all its keys in this `mode` has to wait for a transaction or a script.
+    pub(crate) fn is_in_use(&self, mode: Mode) -> bool {
+        self.is_changing() || (mode == Mode::Write && self.is_reserved())
+    }
+
+    /// A ticket if it [is in use](Partition::is_in_use).
+    pub(crate) fn await_free(&self, mode: Mode) -> Option<Ticket> {
+        let is_cause = |claim: &&Claim| {
+            claim.is_dirty()
+                || (self.is_led() && claim.may_be_answered())
+                || (mode == Mode::Write && claim.holds())
+        };
+        let queue = || self.claims().iter().find(is_cause).map_or(&self.unsettled, |claim| &claim.waiting);
+        self.is_in_use(mode).then(|| queue().ticket())
+    }
+
+    /// Keeps new transactions from changing it for a moment, for a task that comes by from time to time.
+    pub(crate) fn want_rest(&self, now_ns: u64) {
+        self.ledger().inspect(|ledger| ledger.want_rest(now_ns));
     }
 
     /// Whether it has no uncommitted changes. Otherwise it will have none if the caller keeps asking.
     pub(crate) fn ask_for_rest(&self, now_ns: u64) -> bool {
         let is_dirty = self.is_dirty();
         if is_dirty {
-            self.want_whole(Mode::Read, now_ns);
+            self.want_rest(now_ns);
         }
         !is_dirty
     }
@@ -138,6 +153,7 @@ impl Partition {
     fn undo_claim(&mut self, id: TransactionId) {
         let Some(claim) = self.ledger.as_mut().and_then(|ledger| ledger.claim_mut(id)) else { return };
         claim.waits = None;
+        claim.waiting.wake();
         if let Some(uncommitted) = claim.uncommitted.take() {
             self.continue_undoable(uncommitted);
             self.undo();
@@ -193,7 +209,7 @@ impl Partition {
         for claim in ledger.claims.iter_mut().filter(|claim| claim.is_open() && Some(claim.id) != running) {
             let has_turn = matches!(claim.stage, Stage::Running);
             if claim.locks.mode_of(key).is_some_and(|mode| has_turn || !mode.is_ordered()) {
-                claim.stage = Stage::Broken;
+                claim.enter(Stage::Broken);
             }
         }
     }

@@ -56,6 +56,7 @@ impl Partition {
     /// Records that its keys are filed under `stamp`.
     pub(crate) fn file_under(&mut self, stamp: u64) {
         let before = std::mem::replace(&mut self.filing.has, stamp);
+        self.unsettled.wake();
         if let Some(uncommitted) = &mut self.uncommitted {
             uncommitted.filed.get_or_insert(before);
         }

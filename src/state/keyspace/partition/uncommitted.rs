@@ -404,7 +404,10 @@ impl Partition {
         for (_, key) in &uncommitted.expired {
             undone.remove(&hash(key));
         }
-        self.filing.has = uncommitted.filed.unwrap_or(self.filing.has);
+        if let Some(filed) = uncommitted.filed {
+            self.filing.has = filed;
+            self.unsettled.wake();
+        }
         uncommitted.log.into_iter().rev().for_each(|undo| undo.apply(&mut self.dbs, now_ms));
         self.dbs.take_deferred_removals(&mut uncommitted.removed);
         for (db, h) in uncommitted.removed.into_iter().filter(|(_, h)| !undone.contains(h)) {

@@ -50,6 +50,11 @@ impl ReadLease {
         now_ns < self.until_ns && self.databases & bit(db) != 0
     }
 
+    /// The time until it ends.
+    pub(crate) fn left(&self, now_ns: u64) -> std::time::Duration {
+        std::time::Duration::from_nanos(self.until_ns.saturating_sub(now_ns))
+    }
+
     /// Whether the key with hash `key_hash` may have a change that is not committed.
     #[inline]
     pub(crate) fn is_dirty(&self, key_hash: u32) -> bool {

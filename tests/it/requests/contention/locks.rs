@@ -1,9 +1,12 @@
 //! A transaction holds up only those who need its keys, and a reader holds up no reader.
 
+use std::time::Duration;
+
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::{exchange, order, three, total};
+use crate::commands::keyspace::info;
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, key_at};
 use crate::scripting::scripts::pipeline;
@@ -95,6 +98,54 @@ fn a_script_holds_its_keys_and_not_their_partitions() {
         assert_eq!(writer.recv().expect("a reply").to_string(), ":2");
         assert_eq!(waiter.join().expect("it is answered"), "2\r\n");
     }
+}
+
+/// Waits until the workers of `node` wake far less often than once a millisecond.
+fn await_rest(cluster: &Cluster, node: &Server) {
+    let mut client = node.connect();
+    cluster.await_that("the node rests", || {
+        let before = info(&mut client, "eventloop_cycles");
+        assert!(client.recv_within(Duration::from_millis(500)).expect("it is connected").is_none());
+        info(&mut client, "eventloop_cycles") - before < 200
+    });
+}
+
+#[test]
+fn requests_that_wait_for_a_lock_cost_nothing_until_it_is_released() {
+    let cluster = three(&NEVER_BUSY);
+    let [a, b] = far_keys(&cluster, "awaited");
+    let held = Held::start(&cluster, "EVAL", "incr", [&a, &b], 2);
+    let waiters = [&cluster.nodes[1], &cluster.nodes[2]].map(|node| {
+        let requests = [&["INCR", &a][..], &["GET", &a], &["KEYS", &a], &["SCAN", "0", "COUNT", "1000"]];
+        requests.map(|request| {
+            let mut client = node.connect();
+            client.send(request).expect("sent");
+            client
+        })
+    });
+    await_rest(&cluster, &cluster.nodes[1]);
+    assert_eq!(held.release(&cluster), ":2");
+    for mut waiter in waiters.into_iter().flatten() {
+        let reply = waiter.recv().expect("a reply");
+        assert!(!reply.is_error(), "{reply}");
+    }
+    assert_eq!(says(&mut cluster.nodes[0].connect(), &format!("GET {a}")), r#""3""#);
+}
+
+#[test]
+fn a_request_that_is_killed_while_it_waits_holds_no_transaction_back() {
+    let cluster = three(&NEVER_BUSY);
+    let [a, b] = far_keys(&cluster, "held");
+    let free = format!("{{{a}}}free");
+    let held = Held::start(&cluster, "EVAL", "incr", [&a, &b], 2);
+    let [mut waiter, mut other] = [(); 2].map(|()| cluster.nodes[1].connect());
+    let id = says(&mut waiter, "CLIENT ID");
+    waiter.send(&["EXISTS", &a, &free]).expect("sent");
+    await_rest(&cluster, &cluster.nodes[1]);
+    assert_eq!(says(&mut other, &format!("CLIENT KILL ID {}", &id[1..])), ":1");
+    assert!(waiter.closes());
+    assert_eq!(multi(&mut other, "DEL", &free, &format!("{{{b}}}free")), "[:0 :0]");
+    assert_eq!(held.release(&cluster), ":2");
 }
 
 #[test]

@@ -192,7 +192,7 @@ impl Partition {
         }
         let mut worst = Lag::None;
         if self.is_changing() {
-            self.want_whole(crate::state::transaction::Mode::Read, state.cluster.now_ns());
+            self.want_rest(state.cluster.now_ns());
             worst = Lag::Pending;
         }
         for db in (0..state.keyspace.databases()).filter(|db| dbs & bit(*db) != 0) {
