@@ -147,7 +147,7 @@ impl Replies {
 }
 
 /// A request, and where its reply goes.
-pub(crate) struct Ticket {
+pub(crate) struct Voucher {
     pub replies: Rc<RefCell<Replies>>,
     pub number: usize,
     pub expect: Expect,
@@ -185,7 +185,7 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     /// The requests without a reply, each with its position among all bytes of requests.
-    waiting: VecDeque<(usize, Ticket)>,
+    waiting: VecDeque<(usize, Voucher)>,
     output: Vec<u8>,
     /// The positions of the first byte of `output`, and of the first that is not sent.
     start: usize,
@@ -236,13 +236,13 @@ impl Pipeline {
 
     /// Queues the request that `write` appends. It leaves once the tasks that are ready now have run.
     #[inline]
-    pub(crate) fn send(&self, ticket: Ticket, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn send(&self, voucher: Voucher, write: impl FnOnce(&mut Vec<u8>)) {
         let queue = &mut *self.0.queue.borrow_mut();
         let end = queue.start + queue.output.len();
         let Dialer { name, stats, .. } = &*self.0.dialer;
         let refusal = match &queue.down {
             _ if stats.is_down() => Some(Failure::new(false, stats.why_down.lock().as_str())),
-            Some((until, failure)) if ticket.asked < *until => Some(failure.clone()),
+            Some((until, failure)) if voucher.asked < *until => Some(failure.clone()),
             _ if is_too_much(end - queue.sent) || queue.waiting.len() > MAX_WAITING => {
                 Some(Failure::new(false, format!("{name}: too many requests are waiting")))
             }
@@ -250,10 +250,10 @@ impl Pipeline {
         };
         if let Some(failure) = refusal {
             stats.failed.fetch_add(1, Relaxed);
-            return ticket.replies.borrow_mut().set(ticket.number, Err(failure));
+            return voucher.replies.borrow_mut().set(voucher.number, Err(failure));
         }
         write(&mut queue.output);
-        queue.waiting.push_back((end, ticket));
+        queue.waiting.push_back((end, voucher));
         if let Some(waker) = queue.waker.take() {
             waker.wake();
         } else if queue.task.is_none() {
@@ -409,9 +409,9 @@ impl Shared {
         } else {
             self.dialer.count_failures(waiting.len(), &why);
         }
-        for (position, ticket) in waiting {
+        for (position, voucher) in waiting {
             let failure = Failure::new(position < sent, Rc::clone(&why));
-            ticket.replies.borrow_mut().set(ticket.number, Err(failure));
+            voucher.replies.borrow_mut().set(voucher.number, Err(failure));
         }
         let down = (!backoff.is_zero()).then(|| (Instant::now() + backoff, Failure::new(false, why)));
         self.queue.replace(Queue { backoff, down, ..Queue::default() });
@@ -473,24 +473,24 @@ impl Reader {
         let mut input = client.input();
         while !input.is_empty() {
             let asked = queue.waiting.front().filter(|(position, _)| *position < queue.sent);
-            let (_, ticket) =
+            let (_, voucher) =
                 asked.ok_or_else(|| ClientError::Garbled("more than it was asked for".into()))?;
-            let Some(len) = self.reply_len(input, ticket.expect)? else { break };
+            let Some(len) = self.reply_len(input, voucher.expect)? else { break };
             let reply;
             (reply, input) = input.split_at(len);
             if !self.is_admitted {
-                if wants_login(reply, ticket.expect) {
+                if wants_login(reply, voucher.expect) {
                     return Err(ClientError::Refused(NO_LOGIN.to_vec()));
                 }
                 self.is_admitted = reply[0] != b'-' && !memcached::is_error(reply);
             }
             // After these errors, the server takes the data for further requests.
-            if ticket.expect == Expect::Stored
+            if voucher.expect == Expect::Stored
                 && (reply.starts_with(b"ERROR") || reply.starts_with(b"CLIENT_ERROR bad"))
             {
                 return Err(ClientError::Refused(reply.trim_ascii_end().to_vec()));
             }
-            ticket.replies.borrow_mut().set(ticket.number, Ok(reply));
+            voucher.replies.borrow_mut().set(voucher.number, Ok(reply));
             queue.waiting.pop_front();
             (self.has_reply, self.scanned, self.frames) = (true, 0, 0);
         }

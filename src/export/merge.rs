@@ -8,7 +8,7 @@
 //! oldest mark, so it advances even if a partition is never without prepared changes.
 
 use super::changes::Steps;
-use super::order::{FeedOrder, Ticket};
+use super::order::{FeedOrder, Serial};
 use super::script::{Script, Translated};
 use super::stream::Stream;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
@@ -30,7 +30,7 @@ struct Part {
 
 /// A committed transaction that lacks parts.
 struct Transaction {
-    ticket: Ticket,
+    serial: Serial,
     partitions: Option<PartitionSet>,
     arrived: PartitionSet,
 }
@@ -146,32 +146,32 @@ impl Merge {
         if self.order.is_idle(partition) || script.is_empty() {
             return self.stream.write(&[(partition, script)], self.as_of_ns);
         }
-        let ticket = self.order.begin();
+        let serial = self.order.begin();
         let mark_ns = self.pin(partition);
-        self.order.add(ticket, partition, script, mark_ns);
-        self.complete(ticket)
+        self.order.add(serial, partition, script, mark_ns);
+        self.complete(serial)
     }
 
     fn add_part(&mut self, partition: u8, number: u64, part: Part) -> Result<(), String> {
         let open = self.open.entry(number).or_insert_with(|| Transaction {
-            ticket: self.order.begin(),
+            serial: self.order.begin(),
             partitions: None,
             arrived: PartitionSet::default(),
         });
         open.partitions = open.partitions.or(part.partitions);
         open.arrived.insert(partition);
-        let ticket = open.ticket;
-        self.order.add(ticket, partition, part.script, part.mark_ns);
+        let serial = open.serial;
+        self.order.add(serial, partition, part.script, part.mark_ns);
         if open.partitions.is_some_and(|all| open.arrived.includes(&all)) {
             self.open.remove(&number);
-            self.complete(ticket)?;
+            self.complete(serial)?;
         }
         Ok(())
     }
 
     /// Notes that a request has all its scripts, and writes all requests that need wait no longer.
-    fn complete(&mut self, ticket: Ticket) -> Result<(), String> {
-        self.order.complete(ticket);
+    fn complete(&mut self, serial: Serial) -> Result<(), String> {
+        self.order.complete(serial);
         while let Some(request) = self.order.pop() {
             self.stream.write(&request.scripts, self.as_of_ns)?;
             for mark_ns in request.marks_ns {

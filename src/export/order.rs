@@ -17,7 +17,7 @@ const KEPT_CAPACITY: usize = 8;
 const KEY_BYTES: usize = 128;
 
 /// Names a request until it is written.
-pub(super) type Ticket = u64;
+pub(super) type Serial = u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Resource {
@@ -29,8 +29,8 @@ enum Resource {
 /// The last waiting writer of a resource, and the waiting readers that came after it.
 #[derive(Default)]
 struct Users {
-    writer: Option<Ticket>,
-    readers: HashSet<Ticket>,
+    writer: Option<Serial>,
+    readers: HashSet<Serial>,
 }
 
 /// An ordinary entry, or the parts of a transaction.
@@ -43,16 +43,16 @@ pub(super) struct Request {
     is_complete: bool,
     /// Invariant: this is how often it stands among the `successors` of others.
     predecessors: usize,
-    successors: Vec<Ticket>,
+    successors: Vec<Serial>,
     bytes: usize,
 }
 
 pub(super) struct FeedOrder {
-    requests: HashMap<Ticket, Request>,
+    requests: HashMap<Serial, Request>,
     /// By partition.
     users: Vec<HashMap<Resource, Users>>,
-    ready: VecDeque<Ticket>,
-    last: Ticket,
+    ready: VecDeque<Serial>,
+    last: Serial,
     /// About how much memory the requests take.
     pub(super) bytes: usize,
 }
@@ -74,14 +74,14 @@ impl FeedOrder {
     }
 
     /// Begins a request.
-    pub(super) fn begin(&mut self) -> Ticket {
+    pub(super) fn begin(&mut self) -> Serial {
         self.last += 1;
         self.requests.insert(self.last, Request::default());
         self.last
     }
 
     /// Adds the next `script` of `partition` to a request.
-    pub(super) fn add(&mut self, ticket: Ticket, partition: u8, script: Script, mark_ns: u64) {
+    pub(super) fn add(&mut self, serial: Serial, partition: u8, script: Script, mark_ns: u64) {
         let mut uses = Vec::new();
         // An empty part may have locked nothing, so its place among the entries means nothing.
         if !script.is_empty() {
@@ -92,11 +92,11 @@ impl FeedOrder {
             uses.push((Resource::Partition, if names_all { Access::Read } else { Access::Write }));
         }
         for &(resource, access) in &uses {
-            self.enqueue(ticket, partition, resource, access);
+            self.enqueue(serial, partition, resource, access);
         }
         let bytes = size_of::<Request>() + script.memory() + uses.len() * KEY_BYTES;
         self.bytes += bytes;
-        let request = self.request(ticket);
+        let request = self.request(serial);
         request.bytes += bytes;
         request.resources.extend(uses.iter().map(|(resource, _)| (partition, *resource)));
         request.scripts.push((partition, script));
@@ -104,22 +104,22 @@ impl FeedOrder {
     }
 
     /// Notes that a request has all its scripts.
-    pub(super) fn complete(&mut self, ticket: Ticket) {
-        let request = self.request(ticket);
+    pub(super) fn complete(&mut self, serial: Serial) {
+        let request = self.request(serial);
         request.is_complete = true;
         if request.predecessors == 0 {
-            self.ready.push_back(ticket);
+            self.ready.push_back(serial);
         }
     }
 
     /// Takes a complete request that waits for no other.
     pub(super) fn pop(&mut self) -> Option<Request> {
-        let ticket = self.ready.pop_front()?;
-        let request = self.requests.remove(&ticket).expect("a request is ready once");
+        let serial = self.ready.pop_front()?;
+        let request = self.requests.remove(&serial).expect("a request is ready once");
         debug_assert_eq!(request.predecessors, 0, "it would overtake a request that it waits for");
         self.bytes -= request.bytes;
         for &(partition, resource) in &request.resources {
-            self.dequeue(ticket, partition, resource);
+            self.dequeue(serial, partition, resource);
         }
         for &later in &request.successors {
             let successor = self.request(later);
@@ -136,12 +136,12 @@ impl FeedOrder {
     /// Whether some requests would still wait if all were complete. It visits all of them.
     pub(super) fn has_cycle(&self) -> bool {
         let first = self.requests.iter().filter(|(_, request)| request.predecessors == 0);
-        let mut free: Vec<Ticket> = first.map(|(ticket, _)| *ticket).collect();
-        let mut passed: HashMap<Ticket, usize> = HashMap::new();
+        let mut free: Vec<Serial> = first.map(|(serial, _)| *serial).collect();
+        let mut passed: HashMap<Serial, usize> = HashMap::new();
         let mut left = self.requests.len();
-        while let Some(ticket) = free.pop() {
+        while let Some(serial) = free.pop() {
             left -= 1;
-            for later in &self.requests[&ticket].successors {
+            for later in &self.requests[&serial].successors {
                 let count = passed.entry(*later).or_default();
                 *count += 1;
                 if *count == self.requests[later].predecessors {
@@ -152,32 +152,32 @@ impl FeedOrder {
         left > 0
     }
 
-    fn enqueue(&mut self, ticket: Ticket, partition: u8, resource: Resource, access: Access) {
+    fn enqueue(&mut self, serial: Serial, partition: u8, resource: Resource, access: Access) {
         let users = self.users[usize::from(partition)].entry(resource).or_default();
         let writer = users.writer;
         let readers = match access {
             Access::Read => {
-                users.readers.insert(ticket);
+                users.readers.insert(serial);
                 HashSet::new()
             }
             Access::Write => {
-                users.writer = Some(ticket);
+                users.writer = Some(serial);
                 std::mem::take(&mut users.readers)
             }
         };
-        for earlier in readers.into_iter().chain(writer).filter(|earlier| *earlier != ticket) {
-            self.request(earlier).successors.push(ticket);
-            self.request(ticket).predecessors += 1;
+        for earlier in readers.into_iter().chain(writer).filter(|earlier| *earlier != serial) {
+            self.request(earlier).successors.push(serial);
+            self.request(serial).predecessors += 1;
         }
     }
 
-    fn dequeue(&mut self, ticket: Ticket, partition: u8, resource: Resource) {
+    fn dequeue(&mut self, serial: Serial, partition: u8, resource: Resource) {
         let table = &mut self.users[usize::from(partition)];
         // A request may name a key twice.
         let Entry::Occupied(mut entry) = table.entry(resource) else { return };
         let users = entry.get_mut();
-        users.writer = users.writer.filter(|writer| *writer != ticket);
-        users.readers.remove(&ticket);
+        users.writer = users.writer.filter(|writer| *writer != serial);
+        users.readers.remove(&serial);
         if users.writer.is_none() && users.readers.is_empty() {
             entry.remove();
         }
@@ -186,7 +186,7 @@ impl FeedOrder {
         }
     }
 
-    fn request(&mut self, ticket: Ticket) -> &mut Request {
-        self.requests.get_mut(&ticket).expect("no ticket outlives its request")
+    fn request(&mut self, serial: Serial) -> &mut Request {
+        self.requests.get_mut(&serial).expect("no serial outlives its request")
     }
 }

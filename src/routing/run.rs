@@ -7,7 +7,7 @@ use crate::engine::table::footprint::{
     self, Footprint, Footprints, is_recordable, is_unrecordable_read, part_changes, partitions_of,
 };
 use crate::state::State;
-use crate::state::cluster::awaited::Ticket;
+use crate::state::cluster::awaited::Allotment;
 use crate::state::cluster::gateways::FORGET_NS;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
@@ -52,7 +52,7 @@ pub(super) struct Numbers {
     worker: Rc<Worker>,
     count: usize,
     /// `None` until a part needs a number.
-    ticket: Option<Ticket>,
+    allotment: Option<Allotment>,
     /// The total length of the answers so far.
     answer_bytes: usize,
 }
@@ -60,7 +60,7 @@ pub(super) struct Numbers {
 impl Numbers {
     /// Numbers for at most `count` parts. They are reserved when the first is needed.
     pub(super) fn new(worker: &Rc<Worker>, count: usize) -> Numbers {
-        Numbers { worker: Rc::clone(worker), count, ticket: None, answer_bytes: 0 }
+        Numbers { worker: Rc::clone(worker), count, allotment: None, answer_bytes: 0 }
     }
 
     /// Adds the length of an answer, as an estimate of the memory that its record takes.
@@ -86,7 +86,7 @@ impl Numbers {
                 kept_until_ns = cluster.now_ns() + FORGET_NS / 2;
             }
             let begin = || cluster.awaited.begin(self.worker.index, self.count);
-            attempt.request = self.ticket.get_or_insert_with(begin).number(nth);
+            attempt.request = self.allotment.get_or_insert_with(begin).number(nth);
         }
         Run { attempt, began, version, kept_until_ns, reads_copy: false }
     }
@@ -94,8 +94,8 @@ impl Numbers {
 
 impl Drop for Numbers {
     fn drop(&mut self) {
-        if let Some(ticket) = &self.ticket {
-            self.worker.state.cluster.awaited.end(ticket, self.answer_bytes);
+        if let Some(allotment) = &self.allotment {
+            self.worker.state.cluster.awaited.end(allotment, self.answer_bytes);
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::process::thread_cpu_ns;
 use crate::script::stateful::Loans;
 use crate::state::State;
 use crate::state::acl::User;
-use crate::state::cluster::awaited::Ticket;
+use crate::state::cluster::awaited::Allotment;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::pubsub::tracking::Tracker;
 use crate::state::transaction::{Caller, Locks, Mode, Output, TransactionId, Use, Work};
@@ -213,7 +213,7 @@ pub(super) struct Member {
 pub(super) struct Running {
     net: Net,
     number: u64,
-    ticket: Ticket,
+    allotment: Allotment,
 }
 
 /// Where the result of a piece of work will be.
@@ -231,12 +231,12 @@ impl Attempt {
     pub(super) fn new(origin: Rc<Origin>) -> Attempt {
         let net = Rc::clone(&origin.net);
         let cluster = &net.worker().state.cluster;
-        let ticket = cluster.awaited.begin(net.worker().index, 1);
-        let number = ticket.number(0);
+        let allotment = cluster.awaited.begin(net.worker().index, 1);
+        let number = allotment.number(0);
         cluster.coordinated.begin(number);
         let mut attempt = Attempt::empty(origin, TransactionId { node: cluster.me(), number }, Way::Locking);
         attempt.messages = Messages::new(&net.worker().state);
-        attempt.running = Some(Rc::new(Running { net, number, ticket }));
+        attempt.running = Some(Rc::new(Running { net, number, allotment }));
         attempt
     }
 
@@ -432,6 +432,6 @@ impl Drop for Running {
     fn drop(&mut self) {
         let cluster = &self.net.worker().state.cluster;
         cluster.coordinated.end(self.number);
-        cluster.awaited.end(&self.ticket, 0);
+        cluster.awaited.end(&self.allotment, 0);
     }
 }

@@ -9,7 +9,7 @@ use super::pool::{Pool, Target};
 use super::slots::{MESSAGES, REFRESH_INTERVAL, Slots};
 use super::{discovery, replicas};
 use crate::client::Info;
-use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Ticket};
+use crate::client::pipeline::{Dialect, Expect, Failure, Pipeline, Replies, Voucher};
 use crate::client::redirection::{ASKING, Redirection};
 use crate::text::error_code::ErrorCode;
 use shoal_protocol::resp::{Reply, frame_len};
@@ -178,7 +178,7 @@ impl Exchange {
             write(&mut self.requests);
             reads.push((number, *to, start..self.requests.len()));
             self.pool.server(replica).replica_pipelines[self.dialect as usize]
-                .send(self.ticket(number, expect, asked), |out| {
+                .send(self.voucher(number, expect, asked), |out| {
                     out.extend_from_slice(&self.requests[start..])
                 });
         } else {
@@ -202,7 +202,7 @@ impl Exchange {
     pub(super) fn ask_replica(&mut self, replica: usize, words: &[&[u8]]) -> usize {
         let (number, asked) = self.begin_request();
         let pipeline = &self.pool.server(replica).replica_pipelines[self.dialect as usize];
-        pipeline.send(self.ticket(number, Expect::Resp(1), asked), |out| write_request(out, words));
+        pipeline.send(self.voucher(number, Expect::Resp(1), asked), |out| write_request(out, words));
         number
     }
 
@@ -362,19 +362,19 @@ impl Exchange {
         asked: Instant,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        let ticket = self.ticket(number, expect, asked);
+        let voucher = self.voucher(number, expect, asked);
         self.last_server.set(server);
         let shared = &self.pool.server(server).pipelines[self.dialect as usize];
-        let Some((private, extra_time)) = &self.private else { return shared.send(ticket, write) };
+        let Some((private, extra_time)) = &self.private else { return shared.send(voucher, write) };
         let mut pipelines = private.pipelines.borrow_mut();
         let own = pipelines.entry(server).or_insert_with(|| shared.private());
-        own.send(Ticket { asked: asked + *extra_time, ..ticket }, write);
+        own.send(Voucher { asked: asked + *extra_time, ..voucher }, write);
     }
 
     #[inline]
-    fn ticket(&self, number: usize, expect: Expect, asked: Instant) -> Ticket {
+    fn voucher(&self, number: usize, expect: Expect, asked: Instant) -> Voucher {
         self.arriving.borrow_mut().expect(number);
-        Ticket { replies: Rc::clone(&self.arriving), number, expect, asked }
+        Voucher { replies: Rc::clone(&self.arriving), number, expect, asked }
     }
 
     async fn arrival(&self) {

@@ -28,7 +28,7 @@ const RANGE: u64 = 1 << 50;
 const MAX_LEAD: u64 = 1 << 36;
 /// The size of the records that a lane lets become needless before it has the members told, in bytes.
 const NEEDLESS_BYTES: usize = 256 << 10;
-/// What a record takes besides its answer, and at most what an open ticket adds to the message, in bytes.
+/// What a record takes besides its answer, and at most what an open allotment adds to the message, in bytes.
 const RECORD_BYTES: usize = 16;
 
 /// The numbers that a lane has given out, counted from its start.
@@ -86,7 +86,7 @@ pub(crate) enum Status {
 #[repr(align(128))]
 struct Lane {
     window: Window,
-    /// The size of the records of the tickets that have ended since the members were told.
+    /// The size of the records of the allotments that have ended since the members were told.
     needless_bytes: usize,
 }
 
@@ -123,19 +123,19 @@ pub(crate) struct Linked {
     _count: Arc<()>,
 }
 
-/// Numbers for some requests, which are awaited until the ticket is [ended](Awaited::end).
+/// Numbers for some requests, which are awaited until the allotment is [ended](Awaited::end).
 #[must_use]
-pub struct Ticket {
+pub struct Allotment {
     lane: usize,
     start: u64,
     first: u64,
     count: usize,
 }
 
-impl Ticket {
+impl Allotment {
     /// The number of its `nth` request. It is even, as odd ones have another meaning in old logs (`Completions::add`).
     pub(crate) fn number(&self, nth: usize) -> u64 {
-        debug_assert!(nth < self.count, "the ticket has no number for this request");
+        debug_assert!(nth < self.count, "the allotment has no number for this request");
         self.first.wrapping_add(2 * nth as u64)
     }
 }
@@ -177,21 +177,21 @@ impl Awaited {
     }
 
     /// Gives `worker` numbers for `count` requests.
-    pub(crate) fn begin(&self, worker: usize, count: usize) -> Ticket {
+    pub(crate) fn begin(&self, worker: usize, count: usize) -> Allotment {
         let window = &mut self.lanes[worker].lock().window;
         let start = window.next;
         window.next += 2 * count.max(1) as u64;
         window.open.insert(start, window.next);
         let lane = (worker as u64) << lane_bits(self.lanes.len());
         let first = start_of(self.incarnation.load(Ordering::Acquire)).wrapping_add(lane + start);
-        Ticket { lane: worker, start, first, count }
+        Allotment { lane: worker, start, first, count }
     }
 
-    /// Notes that the requests of `ticket`, whose answers had so many bytes, will not be sent again.
-    pub(crate) fn end(&self, ticket: &Ticket, answer_bytes: usize) {
-        let mut lane = self.lanes[ticket.lane].lock();
-        lane.window.open.remove(&ticket.start);
-        lane.needless_bytes += answer_bytes + ticket.count * RECORD_BYTES;
+    /// Notes that the requests of `allotment`, whose answers had so many bytes, will not be sent again.
+    pub(crate) fn end(&self, allotment: &Allotment, answer_bytes: usize) {
+        let mut lane = self.lanes[allotment.lane].lock();
+        lane.window.open.remove(&allotment.start);
+        lane.needless_bytes += answer_bytes + allotment.count * RECORD_BYTES;
         // Many blocked clients make the message long, so it has to be worth more.
         if lane.needless_bytes > NEEDLESS_BYTES + 16 * RECORD_BYTES * lane.window.open.len() {
             lane.needless_bytes = 0;
@@ -319,15 +319,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_number_is_awaited_until_its_ticket_has_ended_and_that_is_told() {
+    fn a_number_is_awaited_until_its_allotment_has_ended_and_that_is_told() {
         let sender = Sender::new();
-        let tickets = [(0, 1), (0, 3), (2, 2)].map(|(worker, count)| sender.awaited.begin(worker, count));
-        let numbers =
-            [(0, 0), (1, 0), (1, 2), (2, 1)].map(|(ticket, nth): (usize, _)| tickets[ticket].number(nth));
+        let allotments = [(0, 1), (0, 3), (2, 2)].map(|(worker, count)| sender.awaited.begin(worker, count));
+        let numbers = [(0, 0), (1, 0), (1, 2), (2, 1)]
+            .map(|(allotment, nth): (usize, _)| allotments[allotment].number(nth));
         let all = |senders: &Senders| numbers.map(|number| senders.status(number));
         assert_eq!(all(&sender.awaited.senders(&sender.map)), [Status::Awaited; 4]);
         let before = sender.told();
-        sender.awaited.end(&tickets[1], 0);
+        sender.awaited.end(&allotments[1], 0);
         assert_eq!(all(&before), [Status::Awaited; 4]);
         assert_eq!(all(&sender.told()), [Status::Awaited, Status::Done, Status::Done, Status::Awaited]);
         assert_eq!(before.status(sender.awaited.begin(1, 1).number(0)), Status::Awaited);
@@ -346,7 +346,7 @@ pub(crate) mod tests {
             let [done, open] = [0, 1].map(|worker| gateway.begin(worker, 1));
             gateway.end(&done, 0);
             member.learn(gateway.own());
-            [done, open].map(|ticket| ticket.number(0))
+            [done, open].map(|allotment| allotment.number(0))
         }));
         for (now_ns, statuses) in [(0, [Status::Done, Status::Awaited]), (FORGET_NS, [Status::Foreign; 2])] {
             member.forget_absent(&map, now_ns);

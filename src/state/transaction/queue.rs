@@ -241,8 +241,9 @@ mod tests {
     #[test]
     fn a_request_for_locks_that_arrives_years_after_its_transaction_has_ended_is_refused() {
         let (queue, member, coordinator) = (Queue::default(), Awaited::new(1), gateway(1 << 60));
-        let tickets = [(); 4].map(|()| coordinator.begin(0, 1));
-        let ids = tickets.each_ref().map(|ticket| TransactionId { node: 1, number: ticket.number(0) });
+        let allotments = [(); 4].map(|()| coordinator.begin(0, 1));
+        let ids =
+            allotments.each_ref().map(|allotment| TransactionId { node: 1, number: allotment.number(0) });
         let [ended, unreported, released, _running] = ids;
         let after = |years| {
             queue.tidy(|| known_at(&member, years * YEAR_NS));
@@ -253,7 +254,7 @@ mod tests {
         [ended, unreported, released].into_iter().for_each(|id| queue.cancel(id));
         queue.forget(released);
         assert_eq!(after(1), ([true, true, false, false], 2));
-        coordinator.end(&tickets[0], 0);
+        coordinator.end(&allotments[0], 0);
         member.learn(coordinator.own());
         assert_eq!(after(2), ([true, true, false, false], 1));
         drop(link);

@@ -23,9 +23,9 @@ fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
     let late = sender.awaited.begin(0, 2);
     completions.add(late.number(0), Some(&long));
     for second in 0..1000 {
-        let ticket = sender.awaited.begin(0, 100);
-        (0..100).for_each(|nth| completions.add(ticket.number(nth), Some(b"+OK\r\n")));
-        sender.awaited.end(&ticket, 0);
+        let allotment = sender.awaited.begin(0, 100);
+        (0..100).for_each(|nth| completions.add(allotment.number(nth), Some(b"+OK\r\n")));
+        sender.awaited.end(&allotment, 0);
         completions.tidy(&sender.told(), second * SECOND);
     }
     assert!(completions.records.bytes.len() < long.len() + 20, "the others are gone");
@@ -38,9 +38,9 @@ fn a_record_of_any_size_is_kept_for_as_long_as_its_sender_waits() {
 
 #[test]
 fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_again() {
-    let ticket = Sender::new().awaited.begin(0, 2);
+    let allotment = Sender::new().awaited.begin(0, 2);
     let mut completions = in_sync();
-    completions.add(ticket.number(0), Some(b"+OK\r\n"));
+    completions.add(allotment.number(0), Some(b"+OK\r\n"));
     for now_ns in [FORGET_NS, 2 * FORGET_NS] {
         completions.tidy(&Senders::default(), now_ns);
     }
@@ -53,9 +53,9 @@ fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_a
     }
     for mut completions in [completions, copy] {
         let mut find = |request| completions.find(attempt(request, 1), UNDER_7);
-        assert_eq!(find(ticket.number(0)), Found::Unknown);
-        assert_eq!(find(ticket.number(1)), Found::Nothing);
-        assert_eq!(find(!ticket.number(0)), Found::Nothing, "another process");
+        assert_eq!(find(allotment.number(0)), Found::Unknown);
+        assert_eq!(find(allotment.number(1)), Found::Nothing);
+        assert_eq!(find(!allotment.number(0)), Found::Nothing, "another process");
     }
 }
 
@@ -63,13 +63,13 @@ fn a_request_whose_record_was_dropped_before_its_sender_was_known_does_not_run_a
 fn an_attempt_that_was_overtaken_never_runs() {
     let sender = Sender::new();
     let mut completions = in_sync();
-    let ticket = sender.awaited.begin(0, 1);
-    let request = ticket.number(0);
+    let allotment = sender.awaited.begin(0, 1);
+    let request = allotment.number(0);
     assert!(!completions.is_late(attempt(request, 0)));
     assert_eq!(completions.find(attempt(request, 2), UNDER_7), Found::Nothing);
     assert_eq!(completions.find(attempt(request, 1), UNDER_7), Found::Nothing);
     assert_eq!([0, 1, 2].map(|before| completions.is_late(attempt(request, before))), [true, true, false]);
-    sender.awaited.end(&ticket, 0);
+    sender.awaited.end(&allotment, 0);
     completions.tidy(&sender.told(), 0);
     assert!(completions.repeated.is_empty() && completions.is_late(attempt(request, 0)));
     assert!(!completions.is_late(attempt(sender.awaited.begin(0, 1).number(0), 0)));
@@ -117,18 +117,18 @@ fn a_first_attempt_that_arrives_years_after_its_retry_does_not_run() {
 #[test]
 fn a_retry_that_arrives_years_after_it_was_sent_does_not_run_again() {
     let (mut completions, member) = (in_sync(), Awaited::new(1));
-    let ticket = gateway(1 << 60).begin(0, 4);
+    let allotment = gateway(1 << 60).begin(0, 4);
     // A replica gets more records of a gateway than it keeps, before it has heard of it.
     for nth in 0..3 {
-        completions.add(ticket.number(nth), Some(&vec![0; if nth < 2 { FOREIGN_BYTES } else { 1 }]));
+        completions.add(allotment.number(nth), Some(&vec![0; if nth < 2 { FOREIGN_BYTES } else { 1 }]));
         completions.tidy(&Senders::default(), 0);
     }
     completions.tidy(&Senders::default(), FORGET_NS - 1);
     let link = member.link(1 << 60);
     pass_years(&mut completions, &member, 1..5);
-    let found = [0, 2, 3].map(|nth| completions.find(attempt(ticket.number(nth), 1), UNDER_7));
+    let found = [0, 2, 3].map(|nth| completions.find(attempt(allotment.number(nth), 1), UNDER_7));
     assert_eq!(found, [Found::Unknown, Found::Answer(vec![0]), Found::Nothing]);
-    assert_eq!(completions.find(attempt(ticket.number(3), 1), None), Found::Unknown);
+    assert_eq!(completions.find(attempt(allotment.number(3), 1), None), Found::Unknown);
     drop(link);
     pass_years(&mut completions, &member, 5..9);
     assert!(completions.is_empty());
