@@ -29,7 +29,7 @@ pub(crate) enum Line {
     Hold,
     /// To have more of its input read.
     Upload,
-    /// To be tried again, for an import that has been refused. No other request stands behind these.
+    /// To be tried again, for an import that has been refused. All of these are woken, as none depends on another.
     Import,
 }
 
@@ -77,9 +77,10 @@ impl Line {
     }
 }
 
-/// Has the first of each line ask again.
+/// Has the first of each line ask again, and all imports.
 pub(crate) fn wake_first() {
-    QUEUES.iter().for_each(|queue| queue.wake_first(uptime_ns));
+    [Line::Book, Line::Hold, Line::Upload].iter().for_each(|line| line.queue().wake_first(uptime_ns));
+    Line::Import.queue().wake_all();
 }
 
 /// Whether any request waits for memory.
@@ -218,6 +219,15 @@ impl Queue {
             *precedence = Precedence::Passed;
         }
         Verdict::Admitted
+    }
+
+    fn wake_all(&self) {
+        if self.has_waiters.load(SeqCst) {
+            for waiter in self.inner.lock().waiters.values_mut() {
+                waiter.woken_ns.get_or_insert_with(uptime_ns);
+                waiter.waker.wake_by_ref();
+            }
+        }
     }
 
     fn wake_first(&self, now_ns: impl FnOnce() -> u64) {

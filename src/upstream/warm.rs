@@ -212,7 +212,7 @@ async fn forget_past(state: &State, db: usize) {
             if let Some(partition) = state.keyspace.try_enter(number) {
                 break partition;
             }
-            tokio::time::sleep(write_backs::LOCK_DELAY).await;
+            tokio::time::sleep(crate::state::sync::ticket::LOCK_DELAY).await;
         };
         partition.edit_notes(state, number, |notes_db, notes, _, emit| {
             if notes_db == db {

@@ -11,13 +11,15 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 
 impl Worker {
-    /// Waits until `ticket` is called. A request is placed under one map and one lease, so their end calls every ticket.
+    /// Waits until `ticket` is called. A request is placed under one map and one lease, so the wait also ends with either.
     pub(crate) async fn wait(&self, ticket: &mut Ticket) {
+        self.wait_under(self.state.cluster.version(), ticket).await;
+    }
+
+    /// [`Worker::wait`] for a request that was placed under the map of `version`.
+    pub(crate) async fn wait_under(&self, version: u64, ticket: &mut Ticket) {
         let cluster = &self.state.cluster;
-        let (version, lease) = (
-            cluster.version(),
-            (cluster.is_on() && std::env::var_os("NO_NET").is_none()).then(|| cluster.until_lease_ends()),
-        );
+        let lease = cluster.is_on().then(|| cluster.until_lease_ends());
         let timeout = ticket.timeout().into_iter().chain(lease).min();
         let mut called = pin!(ticket.called());
         // A request that never has to wait for its ticket must not keep the worker to itself.

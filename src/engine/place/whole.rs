@@ -149,7 +149,7 @@ pub(crate) fn await_transactions(context: &mut RequestContext, mode: Mode, held:
     let of = |partition: &Partition| partition.await_free(if partition.is_led() { mode } else { Mode::Read });
     let of_number = |number| match state.keyspace.try_enter(number) {
         Some(partition) => of(&partition),
-        None => (mode == Mode::Write).then(|| Ticket::new(async {})),
+        None => (mode == Mode::Write).then(Ticket::behind_lock),
     };
     let ticket = if held.is_empty() {
         cover.iter().find_map(of_number)

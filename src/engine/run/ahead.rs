@@ -86,7 +86,7 @@ pub(in crate::engine) fn call(
         Some(Ahead::Dumping { .. }) | None => None,
     };
     if let Some(pause) = pause {
-        context.stats.steps.add(1);
+        context.stats.steps.add(matches!(pause, Pause::Turn).into());
         return pause.into();
     }
     let flow = under_locks(context, row, args, &Single(first), |context, keys| {

@@ -200,6 +200,7 @@ impl Reconciler {
             self.keeping.kept.remove(&number);
         }
         partition.replication = Some(replication);
+        partition.unsettled.wake();
         was_deposed
     }
 

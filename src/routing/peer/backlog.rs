@@ -17,7 +17,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// Maximum failed attempts per round. The next round begins with those that it left out.
+/// Maximum attempts per round that fail without a ticket. The next round begins with those that it left out.
 const MAX_FAILURES: usize = 64;
 
 /// The waiting requests of all connections of one link.
@@ -50,9 +50,9 @@ enum Readiness {
 impl Readiness {
     fn new(worker: &Rc<Worker>, ticket: Option<Ticket>) -> Readiness {
         let Some(mut ticket) = ticket else { return Readiness::Due { _ticket: None } };
-        let worker = Rc::clone(worker);
+        let (worker, version) = (Rc::clone(worker), worker.state.cluster.version());
         Readiness::Waiting(Box::pin(async move {
-            worker.wait(&mut ticket).await;
+            worker.wait_under(version, &mut ticket).await;
             ticket
         }))
     }
@@ -182,11 +182,8 @@ fn is_attempt(header: &RequestHeader, bytes: &[u8]) -> bool {
 /// Retries the requests in the backlog, round by round, until it is empty.
 async fn work_off(this: Rc<RefCell<Peer>>) {
     let worker = Rc::clone(&this.borrow().worker);
-    let mut must_give_way = true;
     loop {
-        if std::mem::take(&mut must_give_way) {
-            worker.give_way().await;
-        }
+        worker.give_way().await;
         poll_fn(|task| {
             let peer = &mut *this.borrow_mut();
             peer.backlog.poll_due(&peer.running, task)
@@ -205,11 +202,9 @@ async fn work_off(this: Rc<RefCell<Peer>>) {
                 stuck.insert(deferred.client);
                 tried.push_back(deferred);
             } else if failures == MAX_FAILURES {
-                must_give_way = true;
                 peer.backlog.queue.push_back(deferred);
             } else if let Tried::Waits(ticket) = peer.try_again(&this, &deferred) {
-                failures += 1;
-                must_give_way |= ticket.is_none();
+                failures += usize::from(ticket.is_none());
                 deferred.readiness = Readiness::new(&worker, ticket);
                 stuck.insert(deferred.client);
                 tried.push_back(deferred);

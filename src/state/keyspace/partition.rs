@@ -86,7 +86,7 @@ pub struct Partition {
     warm: BTreeMap<usize, Notes>,
     /// Whether a paused script is still using it.
     pub(crate) is_paused: bool,
-    /// The requests that wait until it is refiled, or that script goes on.
+    /// The requests that wait until that script goes on, or it is refiled or gets its role in a new map.
     pub(crate) unsettled: WaitQueue,
     /// What it has added to the node's memory; `None` for a scratch copy.
     pub(super) added: Option<super::usage::Added>,

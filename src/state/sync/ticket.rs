@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// The delay before a partition that was locked is tried again.
+pub(crate) const LOCK_DELAY: Duration = Duration::from_millis(1);
+
 /// A request's place among those that wait for a resource.
 pub struct Ticket(Box<Inner>);
 
@@ -31,6 +34,12 @@ impl Ticket {
     /// A ticket that nobody calls, for an obstacle that ends with a timeout, the map or the lease.
     pub(crate) fn uncalled() -> Ticket {
         Ticket::new(pending())
+    }
+
+    /// A ticket for a request that has found a partition locked, and must keep its holds or would otherwise spin behind a long
+    /// script. That lock has no queue for tasks.
+    pub(crate) fn behind_lock() -> Ticket {
+        Ticket::uncalled().within(LOCK_DELAY)
     }
 
     /// Has it also end after `timeout`, for an obstacle that expires.

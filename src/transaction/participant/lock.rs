@@ -126,7 +126,7 @@ fn obstacle(
         let is_closing =
             is_new && partition.replication.as_ref().is_some_and(|replication| replication.is_closing);
         if is_closing {
-            obstacle = Some((Obstacle::Older, Ticket::uncalled()));
+            obstacle = Some((Obstacle::Older, partition.unsettled.ticket()));
         }
         let Some(ledger) = partition.ledger() else { continue };
         if is_new

@@ -5,6 +5,7 @@ use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::Waits;
+use crate::state::sync::ticket::LOCK_DELAY;
 use crate::state::warm::write_back::{KeyAction, WriteBack};
 use crate::state::warm::{ALL_SERVERS, Promise};
 use crate::worker::tasks::spawn_local;
@@ -18,8 +19,6 @@ use tokio::time::timeout;
 
 /// How many bytes may be in flight, so that a burst does not time out in the queue of a healthy server.
 const MAX_BYTES_IN_FLIGHT: usize = 16 << 20;
-/// The delay before another try at a locked partition.
-pub(super) const LOCK_DELAY: Duration = Duration::from_millis(1);
 /// How long write-backs wait for replicas and the log before they count as failed.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(5);
 

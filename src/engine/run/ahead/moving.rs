@@ -134,7 +134,9 @@ impl Moving {
             return None;
         }
         let number = state.keyspace.partition_of(self.db, &self.key);
-        let Some(mut partition) = state.keyspace.try_enter(number) else { return Some(Pause::Turn) };
+        let Some(mut partition) = state.keyspace.try_enter(number) else {
+            return Some(Pause::Wait(Ticket::behind_lock()));
+        };
         let pause = self.step_in(state, &mut partition);
         drop(partition);
         if pause.is_none() {
