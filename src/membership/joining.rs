@@ -44,20 +44,22 @@ enum Tried {
 /// takes a whole timeout, and the other members may elect a leader meanwhile.
 #[derive(Default)]
 struct Requests<'a> {
-    answers: FuturesUnordered<LocalBoxFuture<'a, (String, Result<(), Failure>)>>,
-    unanswered: VecSet<String>,
+    answers: FuturesUnordered<LocalBoxFuture<'a, (Receiver, Result<(), Failure>)>>,
+    unanswered: VecSet<Receiver>,
     failures: VecMap<String, Failure>,
 }
 
+/// A name, and whether a link with that node was open. One that opens a link is asked again while its old address is silent.
+type Receiver = (String, bool);
+
 impl Requests<'_> {
-    /// Waits until `receiver` has answered, or any other has admitted this process. Returns whether it is admitted.
-    async fn hear(&mut self, receiver: &String) -> bool {
-        while self.unanswered.contains(receiver)
-            && let Some((name, answer)) = self.answers.next().await
-        {
+    /// Takes in answers until `receiver` has answered, if one is given, or any has admitted this process. Returns whether it is admitted.
+    async fn hear(&mut self, receiver: Option<&Receiver>) -> bool {
+        while receiver.is_none_or(|receiver| self.unanswered.contains(receiver)) {
+            let Some((from, answer)) = self.answers.next().await else { return std::future::pending().await };
             let Err(why) = answer else { return true };
-            self.unanswered.remove(&name);
-            self.failures.insert(name, why);
+            self.unanswered.remove(&from);
+            self.failures.insert(from.0, why);
         }
         false
     }
@@ -390,7 +392,9 @@ impl Membership {
                     origin::FILE_NAME
                 );
             }
-            sleep(Duration::from_millis(100)).await;
+            if timeout(Duration::from_millis(100), requests.hear(None)).await.is_ok() {
+                break;
+            }
         }
         contact.joined();
         tracing::info!("back in cluster {cluster:016x} as node {}", self.me.borrow().name());
@@ -422,17 +426,20 @@ impl Membership {
         let receivers =
             Vec::from_iter(members.chain(seeds.iter().map(|seed| (seed.clone(), seed.clone(), None))));
         for (name, address, meant) in &receivers {
-            let is_new = requests.unanswered.insert(name.clone());
-            if is_new {
-                let (name, address, meant) = (name.clone(), address.clone(), *meant);
-                let asked = async move {
-                    let address = if meant.is_some() { address } else { self.find(&address).await?.0 };
-                    self.ask_to_join(&address, meant).await
-                };
-                requests.answers.push(Box::pin(async { (name, asked.await) }));
+            let is_linked = self.links.peers().iter().any(|peer| Some(peer.node) == *meant);
+            let receiver = (name.clone(), is_linked);
+            if !requests.unanswered.insert(receiver.clone()) {
+                continue;
             }
-            if timeout(if is_new { patience } else { Duration::ZERO }, requests.hear(name)).await == Ok(true)
-            {
+            let (from, address, meant) = (receiver.clone(), address.clone(), *meant);
+            let asked = async move {
+                let address = if meant.is_some() { address } else { self.find(&address).await?.0 };
+                self.ask_to_join(&address, meant).await
+            };
+            requests.answers.push(Box::pin(async { (from, asked.await) }));
+            // An address that has failed before must not hold up the members that answer.
+            let is_promising = is_linked || !requests.failures.contains_key(name);
+            if is_promising && timeout(patience, requests.hear(Some(&receiver))).await == Ok(true) {
                 return Ok(());
             }
         }

@@ -18,7 +18,7 @@ pub struct Again {
     pub partition: u8,
     /// The time since it was first sent, in ms.
     pub(crate) age_ms: u32,
-    /// The version of the map when it was first sent. `None` in the first attempt.
+    /// The version of the map when it was first sent. `None` in the first attempt, and once its record may have been dropped.
     pub(crate) first_known: Option<u64>,
 }
 

@@ -46,7 +46,7 @@ use crate::engine::table::command::Merge;
 use crate::state::State;
 use crate::state::clients::ClientShared;
 use crate::state::cluster::LocalMap;
-use crate::transport::data::{FORGOTTEN, MISROUTED, STRAYS, kind, tell_all};
+use crate::transport::data::{MISROUTED, STRAYS, kind, tell_all};
 use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
 use header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, REPORTS, REPORTS_COMMANDS, RequestHeader, TRACKS};
@@ -324,8 +324,10 @@ fn header<'r>(
     if user.len() > usize::from(u16::MAX) {
         return Err(CallError::Full);
     }
+    let mut again = run.again(part);
+    // Its record answers it if that is still there, but a missing one proves nothing.
     if run.attempt.before > 0 && worker.state.cluster.now_ns() > run.kept_until_ns {
-        return Err(CallError::Refused(Bytes::from_static(FORGOTTEN.as_bytes())));
+        (again.first_known, again.age_ms) = (None, u32::MAX);
     }
     let flags = [
         (true, REPORTS),
@@ -349,7 +351,7 @@ fn header<'r>(
         reads_copy: run.reads_copy,
         client: caller.client,
         attempt: run.attempt,
-        again: run.again(part),
+        again,
         user,
         cover: part.target.cover(),
     })

@@ -43,6 +43,14 @@ pub struct Attempt {
     pub(crate) is_followed: bool,
 }
 
+/// A mark of a foreign request lasts for at least [`FORGET_NS`], in which its process may open a link and become known.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Age {
+    #[default]
+    New,
+    Old,
+}
+
 /// What is known of a request that is sent again.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
@@ -121,11 +129,13 @@ pub struct Completions {
     /// Two generations of foreign records: from before `rotated_ns`, and since then. A rotation drops the older one.
     foreign: [Records; 2],
     rotated_ns: u64,
-    /// For each [range](range_of) of requests, the greatest number whose record was dropped as foreign, and whether that was
-    /// by `rotated_ns`. If its process retries after all, a missing record is no proof that the request did not run.
-    dropped: BTreeMap<u64, (u64, bool)>,
+    /// For each [range](range_of) of requests, the greatest number whose record was dropped as foreign. If its process retries after
+    /// all, a missing record is no proof that the request did not run.
+    dropped: BTreeMap<u64, (u64, Age)>,
     /// The latest attempt of each request that was sent again.
-    repeated: HashMap<u64, u8>,
+    repeated: HashMap<u64, (u8, Age)>,
+    /// When the marks in these two have last aged.
+    aged_ns: u64,
     /// The senders' reports when `repeated` was last pruned. A late attempt of a request that was removed from it is
     /// recognized by these.
     settled: Option<Senders>,
@@ -141,7 +151,7 @@ impl Completions {
                     && let Ok(number) = number.try_into() =>
             {
                 let number = u64::from_le_bytes(number);
-                self.dropped.insert(range_of(number), (number, false));
+                self.dropped.insert(range_of(number), (number, Age::New));
             }
             Some(version) if request == COMPLETE_SINCE_RECORD => {
                 self.complete_since = version.try_into().ok().map(u64::from_le_bytes);
@@ -228,17 +238,13 @@ impl Completions {
         });
         self.quoted_bytes = self.quoted.values().map(Quoted::bytes).sum();
         // Rotate the generations of foreign records. One whose sender has become known meanwhile is kept as usual.
-        let is_due = now_ns.saturating_sub(self.rotated_ns) >= FORGET_NS;
-        if is_due || newer.bytes.len() >= FOREIGN_BYTES {
-            self.dropped.retain(|_, (number, is_old)| {
-                !(std::mem::replace(is_old, true) && is_due && senders.status(*number) == Status::Foreign)
-            });
+        if now_ns.saturating_sub(self.rotated_ns) >= FORGET_NS || newer.bytes.len() >= FOREIGN_BYTES {
             std::mem::replace(older, std::mem::take(newer)).retain(|request, answer| {
                 match senders.status(request) {
                     Status::Awaited => records.push(request, answer),
                     Status::Foreign => {
                         let latest = self.dropped.entry(range_of(request)).or_default();
-                        *latest = (request.max(latest.0), true);
+                        *latest = (request.max(latest.0), Age::New);
                     }
                     Status::Done => {}
                 }
@@ -248,9 +254,18 @@ impl Completions {
         }
         self.kept_bytes = records.bytes.len() + self.quoted_bytes;
         crate::memory::aside(|| records.bytes.shrink_to(4 * (records.bytes.len() + SLACK_BYTES)));
+        let is_ageing = now_ns.saturating_sub(self.aged_ns) >= FORGET_NS;
+        let lasts = |age: &mut Age| !is_ageing || std::mem::replace(age, Age::Old) == Age::New;
+        if is_ageing {
+            self.aged_ns = now_ns;
+            self.dropped.retain(|_, (number, age)| lasts(age) || senders.status(*number) != Status::Foreign);
+        }
         if !self.repeated.is_empty() {
-            // No earlier attempt of a foreign request can arrive, as its links have ended.
-            self.repeated.retain(|request, _| senders.status(*request) == Status::Awaited);
+            self.repeated.retain(|request, (_, age)| match senders.status(*request) {
+                // A coordinator of 0.4.0 may still open a link for its vote.
+                Status::Foreign => lasts(age),
+                status => status == Status::Awaited,
+            });
             self.repeated.shrink_to_fit();
             self.settled = Some(senders.clone());
         }
@@ -259,7 +274,7 @@ impl Completions {
     /// Marks all earlier attempts of the same request as [late](Completions::is_late), so that they never run.
     pub(crate) fn reject_earlier_attempts(&mut self, attempt: Attempt) {
         let latest = self.repeated.entry(attempt.request).or_default();
-        *latest = attempt.before.max(*latest);
+        *latest = (attempt.before.max(latest.0), Age::New);
     }
 
     /// Looks for the record of a request that was first sent under the map of `version`; `None` if its record may be
@@ -293,7 +308,8 @@ impl Completions {
         if attempt.request == 0 {
             return false;
         }
-        let is_overtaken = self.repeated.get(&attempt.request).is_some_and(|latest| *latest > attempt.before);
+        let is_overtaken =
+            self.repeated.get(&attempt.request).is_some_and(|(latest, _)| *latest > attempt.before);
         is_overtaken
             || self.settled.as_ref().is_some_and(|senders| senders.status(attempt.request) == Status::Done)
     }

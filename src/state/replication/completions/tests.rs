@@ -110,8 +110,30 @@ fn a_first_attempt_that_arrives_years_after_its_retry_does_not_run() {
     pass_years(&mut completions, &member, 1..5);
     assert!(completions.is_late(attempt(request, 0)));
     drop(link);
-    pass_years(&mut completions, &member, 5..6);
+    pass_years(&mut completions, &member, 5..7);
     assert!(completions.is_empty());
+}
+
+#[test]
+fn a_poll_rejects_the_vote_of_a_coordinator_that_has_yet_to_open_its_link() {
+    let (mut completions, request) = (in_sync(), gateway(1 << 60).begin(0, 1).number(0));
+    completions.reject_earlier_attempts(attempt(request, 1));
+    for now_ns in [YEAR_NS, YEAR_NS + SECOND, YEAR_NS + FORGET_NS - 1] {
+        completions.tidy(&Senders::default(), now_ns);
+        assert!(completions.is_late(attempt(request, 0)));
+    }
+    completions.tidy(&Senders::default(), YEAR_NS + FORGET_NS);
+    assert!(completions.is_empty());
+}
+
+#[test]
+fn marks_of_dropped_records_end_although_foreign_records_keep_coming() {
+    let mut completions = in_sync();
+    for nth in 1..100 {
+        completions.add(nth << 40, Some(&vec![0; FOREIGN_BYTES]));
+        completions.tidy(&Senders::default(), nth * FORGET_NS / 4);
+    }
+    assert!((4..=8).contains(&completions.dropped.len()), "{} marks", completions.dropped.len());
 }
 
 #[test]
