@@ -161,7 +161,7 @@ lowest-versions:
 	mkdir -p target/lowest/source
 	git ls-files -z | xargs -0 cp -p --parents -t target/lowest/source
 	cd target/lowest/source && \
-		sed -i '/^\[dev-dependencies\]/,/^$$/d; /^members = /d; /^opt-level = /d' Cargo.toml protocol/Cargo.toml && \
+		sed -i '/^\[dev-dependencies\]/,/^$$/d; /^members = /d; /^opt-level = /d' Cargo.toml protocol/Cargo.toml src/*/Cargo.toml && \
 		cargo +nightly generate-lockfile -Zdirect-minimal-versions && \
 		cargo check --locked --all-features --target-dir ..
 
@@ -326,6 +326,6 @@ fuzz-json:
 # The unsafe code of the store under Miri, which knows what the compiler may assume of it; needs a nightly compiler with miri,
 # which works with no other wrapper of the compiler.
 miri:
-	CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER= MIRIFLAGS="-Zmiri-disable-isolation" cargo +nightly miri test --lib -- $(MIRI_TESTS)
+	CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER= MIRIFLAGS="-Zmiri-disable-isolation" cargo +nightly miri test --package shoal-store --features compression --lib -- $(MIRI_TESTS)
 
-MIRI_TESTS ?= store::entry
+MIRI_TESTS ?= entry::

@@ -35,40 +35,35 @@ mod admin;
 mod broadcast;
 pub mod cache;
 mod client;
-mod cluster;
 mod command;
-pub mod config;
 mod connection;
 mod engine;
-pub mod error;
 mod export;
 mod import;
 #[doc(hidden)]
 pub mod internals;
 mod local;
 mod membership;
-mod memory;
 mod node;
-mod ordered;
-mod os;
 mod persistence;
-mod process;
 mod regions;
 mod replication;
 mod routing;
-#[cfg_attr(not(feature = "lua"), path = "script/absent.rs")]
-mod script;
 mod server;
 mod state;
-mod store;
-mod text;
-#[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
-mod tls;
 mod tools;
 mod transaction;
 mod transport;
 mod upstream;
 mod worker;
+
+use shoal_base::{memory, ordered, os, process, text, tls};
+use shoal_cluster as cluster;
+use shoal_script as script;
+use shoal_store as store;
+
+#[doc(inline)]
+pub use shoal_base::{config, error};
 
 pub use cache::typed::Cache;
 #[doc(inline)]

@@ -9,7 +9,7 @@ use super::metadata::{Member, Metadata, NodeId};
 use super::{disks, returning};
 
 /// The members that hold data, or would if they were back. One that has been replaced does not count.
-pub(crate) fn holders(map: &Metadata) -> Vec<NodeId> {
+pub fn holders(map: &Metadata) -> Vec<NodeId> {
     let holds = |member: &&Member| !member.witness && !returning::has_successor(map, member.id);
     map.members.values().filter(holds).map(|member| member.id).collect()
 }
@@ -20,28 +20,28 @@ fn is_away(map: &Metadata, node: NodeId) -> bool {
 }
 
 /// Whether `node` is away, and keys may be evicted for its copies.
-pub(crate) fn is_written_off(map: &Metadata, node: NodeId) -> bool {
+pub fn is_written_off(map: &Metadata, node: NodeId) -> bool {
     let is_marked = |member: &Member| map.decoded(Key::WrittenOff(node)) == Some(member.incarnation);
     is_away(map, node) && map.members.get(&node).is_some_and(is_marked)
 }
 
 /// Whether an operator has drained `node`. A node that stops is drained too, but not written off.
-pub(crate) fn is_drained(map: &Metadata, node: NodeId) -> bool {
+pub fn is_drained(map: &Metadata, node: NodeId) -> bool {
     map.draining.contains(&node) && is_written_off(map, node)
 }
 
 /// The members that are away, and expected back.
-pub(crate) fn awaited(map: &Metadata) -> Vec<NodeId> {
+pub fn awaited(map: &Metadata) -> Vec<NodeId> {
     holders(map).into_iter().filter(|node| is_away(map, *node) && !is_written_off(map, *node)).collect()
 }
 
 /// The setting that writes off the present process of `member`.
-pub(crate) fn write_off(member: &Member) -> Entry {
+pub fn write_off(member: &Member) -> Entry {
     Key::WrittenOff(member.id).entry(postcard::to_stdvec(&member.incarnation).ok())
 }
 
 /// The settings that remove the marks of nodes that are back, or no members any more. The next absence is a new one.
-pub(crate) fn outdated_marks(map: &Metadata) -> impl Iterator<Item = Entry> {
+pub fn outdated_marks(map: &Metadata) -> impl Iterator<Item = Entry> {
     let is_outdated = |key: &Key| key.node().is_some_and(|node| !is_written_off(map, node));
     map.keys_of(Family::WrittenOff).filter(is_outdated).map(|key| key.entry(None))
 }
@@ -49,8 +49,8 @@ pub(crate) fn outdated_marks(map: &Metadata) -> impl Iterator<Item = Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::Change;
-    use crate::cluster::metadata::tests::{admit, member};
+    use crate::metadata::Change;
+    use crate::metadata::samples::{admit, member};
 
     fn three() -> Metadata {
         let mut map = Metadata::default();

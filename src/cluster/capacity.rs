@@ -6,55 +6,55 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::{ColdSort, VecMap};
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::{ColdSort, VecMap};
 
 /// About how many bytes a node needs without any keys. A small node would otherwise get more than fits.
 const OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// The memory of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Capacity {
-    pub(crate) bytes: u64,
+pub struct Capacity {
+    pub bytes: u64,
     /// Whether this is its `maxmemory`, and not the memory of its container or machine.
-    pub(crate) is_limit: bool,
+    pub is_limit: bool,
 }
 
 /// The nodes that had no room for a copy of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shortage {
+pub struct Shortage {
     /// The size of the partition then, as its primary estimated it, in bytes.
-    pub(crate) size: u64,
+    pub size: u64,
     /// For each node, a number of free bytes that is known to be too small.
-    pub(crate) nodes: VecMap<NodeId, u64>,
+    pub nodes: VecMap<NodeId, u64>,
 }
 
 impl Capacity {
     /// The capacity of `node`, if it has told.
-    pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Capacity> {
+    pub fn of(map: &Metadata, node: NodeId) -> Option<Capacity> {
         map.decoded(Key::Capacity(node))
     }
 
     /// The setting that makes this the capacity of `node`.
-    pub(crate) fn setting(self, node: NodeId) -> Entry {
+    pub fn setting(self, node: NodeId) -> Entry {
         Key::Capacity(node).entry(postcard::to_stdvec(&self).ok())
     }
 
     /// Whether any of `nodes` has a `maxmemory`.
-    pub(crate) fn is_any_limited(map: &Metadata, mut nodes: impl Iterator<Item = NodeId>) -> bool {
+    pub fn is_any_limited(map: &Metadata, mut nodes: impl Iterator<Item = NodeId>) -> bool {
         map.keys_of(Family::Capacity).next().is_some()
             && nodes.any(|node| Capacity::of(map, node).is_some_and(|capacity| capacity.is_limit))
     }
 
     /// The settings that remove the capacities of former members.
-    pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
+    pub fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
         map.of_former_members(Family::Capacity)
     }
 }
 
 impl Shortage {
     /// The shortages by partition, as far as they concern members.
-    pub(crate) fn all(map: &Metadata) -> VecMap<u8, Shortage> {
+    pub fn all(map: &Metadata) -> VecMap<u8, Shortage> {
         let shortage = |key| {
             let Key::Shortage(partition) = key else { return None };
             let mut shortage: Shortage = map.decoded(key)?;
@@ -66,14 +66,14 @@ impl Shortage {
 
     /// The setting that makes this the shortage of `partition`. It is never removed, as the metadata remember only so many
     /// removed settings.
-    pub(crate) fn setting(&self, partition: u8) -> Entry {
+    pub fn setting(&self, partition: u8) -> Entry {
         Key::Shortage(partition).entry(postcard::to_stdvec(self).ok())
     }
 }
 
 /// How many of `total` things each of `nodes` should have, in proportion to their memory, rounded up, and `most` at most.
 /// Without any `maxmemory`, all have the same share. A node that has not told counts as the largest.
-pub(crate) fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize) -> VecMap<NodeId, usize> {
+pub fn shares(map: &Metadata, nodes: &[NodeId], total: usize, most: usize) -> VecMap<NodeId, usize> {
     if !Capacity::is_any_limited(map, nodes.iter().copied()) {
         return nodes.iter().map(|node| (*node, total.div_ceil(nodes.len()))).collect();
     }

@@ -36,16 +36,16 @@ mod timeouts;
 mod voters;
 mod wire;
 
-pub(crate) use disk::{FILE_NAME, Owner, file_in};
-pub(crate) use disk::{forget_log, probe};
-pub(crate) use error::{ConfirmError, ProposeError, StoreError};
-pub(crate) use forcing::Progress;
-pub(crate) use network::Transport;
-pub(crate) use timeouts::transfer_time;
-pub(crate) use voters::Voters;
+pub use disk::{FILE_NAME, Owner, file_in};
+pub use disk::{forget_log, probe};
+pub(crate) use error::ConfirmError;
+pub use error::{ProposeError, StoreError};
+pub use forcing::Progress;
+pub use network::Transport;
+pub use timeouts::transfer_time;
+pub use voters::Voters;
 
-use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome};
-use crate::ordered::{CollectTree, VecSet};
+use crate::metadata::{Change, Metadata, NodeId, Outcome};
 use calm::Calm;
 use disk::{Disk, Write};
 use election::{Electorate, Pulse, Watchman};
@@ -54,6 +54,7 @@ use machine::Machine;
 use network::Network;
 use openraft::error::{ChangeMembershipError, CheckIsLeaderError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Raft, RaftMetrics, ServerState, Snapshot, SnapshotPolicy};
+use shoal_base::ordered::{CollectTree, VecSet};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -116,25 +117,25 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// This member's role.
-    pub(crate) role: Role,
+    pub role: Role,
     /// The current term.
-    pub(crate) term: u64,
+    pub term: u64,
     /// The leader, as far as is known; not this member if no quorum has followed it for
     /// [`Config::election_max_ms`].
-    pub(crate) leader: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// The voters; during a membership change, both old and new ones.
-    pub(crate) voters: VecSet<NodeId>,
+    pub voters: VecSet<NodeId>,
     /// Whether a membership change is in progress. Until it is done, a quorum of the old voters and a quorum
     /// of the new ones are needed.
-    pub(crate) is_joint: bool,
+    pub is_joint: bool,
     /// The members that have the log but no vote.
-    pub(crate) learners: VecSet<NodeId>,
+    pub learners: VecSet<NodeId>,
     /// The index of the last entry in this member's log.
-    pub(crate) last_log: Option<u64>,
+    pub last_log: Option<u64>,
     /// The index of the last entry applied to the metadata.
-    pub(crate) applied: Option<u64>,
+    pub applied: Option<u64>,
     /// The failure that stopped this member, if any.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
 }
 
 impl Status {
@@ -169,23 +170,23 @@ impl Status {
 }
 
 /// Whether frames of this kind are meant for [`Consensus::handle`].
-pub(crate) fn is_own_kind(kind: u8) -> bool {
+pub fn is_own_kind(kind: u8) -> bool {
     matches!(kind, PRE_VOTE | VOTE | PROOF | APPEND | SNAPSHOT)
 }
 
 /// The member that owns the file in `directory`; `None` if there is no file, or a blank one. The file must not be open.
-pub(crate) fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
+pub fn owner(directory: &Path) -> Result<Option<Owner>, StoreError> {
     disk::owner(directory)
 }
 
 /// The metadata in the file in `directory`, with changes that may not be committed. The file must not be open.
-pub(crate) fn stored_metadata(directory: &Path) -> Result<Metadata, StoreError> {
+pub fn stored_metadata(directory: &Path) -> Result<Metadata, StoreError> {
     disk::metadata(directory)
 }
 
 /// Removes the file in `directory`, if there is one; it must not be open. Its node is gone for good, and its
 /// identifier must not be used again in its cluster.
-pub(crate) fn erase(directory: &Path) -> Result<(), StoreError> {
+pub fn erase(directory: &Path) -> Result<(), StoreError> {
     let path = disk::file_in(directory);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StoreError::at(&path, &error)),
@@ -195,7 +196,7 @@ pub(crate) fn erase(directory: &Path) -> Result<(), StoreError> {
 
 /// The handle of the Raft group on this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Consensus {
+pub struct Consensus {
     inner: Arc<Inner>,
 }
 
@@ -232,7 +233,7 @@ impl Consensus {
     /// Opens the group's file in `directory` for `me`, or creates it, and joins the group. The contents of
     /// the file are in [`Consensus::metadata`] at once. The cluster identifier 0 means unknown, and matches
     /// any file of that node.
-    pub(crate) async fn open(
+    pub async fn open(
         directory: &Path,
         me: Owner,
         config: Config,
@@ -313,28 +314,28 @@ impl Consensus {
     }
 
     /// Adapts the timeouts to leases of `lease_ms`.
-    pub(crate) fn fit_timeouts(&self, lease_ms: u64) {
+    pub fn fit_timeouts(&self, lease_ms: u64) {
         self.inner.timeouts.fit(lease_ms);
     }
 
     /// How long this member's periodic work may rest.
-    pub(crate) fn calm(&self) -> &Calm {
+    pub fn calm(&self) -> &Calm {
         &self.inner.timeouts.calm
     }
 
     /// Watches the metadata, as far as this node knows it.
-    pub(crate) fn metadata(&self) -> watch::Receiver<Arc<Metadata>> {
+    pub fn metadata(&self) -> watch::Receiver<Arc<Metadata>> {
         self.inner.metadata.clone()
     }
 
     /// Watches the state of the group.
-    pub(crate) fn status(&self) -> watch::Receiver<Status> {
+    pub fn status(&self) -> watch::Receiver<Status> {
         self.inner.status.clone()
     }
 
     /// Founds a group of this node alone, which other nodes reach at `address`. Refused if the node is
     /// already in a group.
-    pub(crate) async fn initialise(&self, address: &str) -> Result<(), ProposeError> {
+    pub async fn initialise(&self, address: &str) -> Result<(), ProposeError> {
         let members: BTreeMap<_, _> = [(self.inner.me, BasicNode::new(address))].into_iter().collect_tree();
         match self.inner.raft.initialize(members).await {
             Ok(()) => Ok(()),
@@ -347,12 +348,12 @@ impl Consensus {
 
     /// Records in the file which member it belongs to. The file of a founder has no cluster identifier until
     /// then.
-    pub(crate) async fn name(&self, owner: Owner) -> io::Result<()> {
+    pub async fn name(&self, owner: Owner) -> io::Result<()> {
         self.inner.disk.write(vec![Write::owner(&owner)?]).await
     }
 
     /// Proposes a change, on the leader; returns its outcome once it is committed.
-    pub(crate) async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
         let (mark, limit) = (Mark::new(), self.inner.timeouts.agreement(change.size()));
         let proposal = Proposal { change, mark: mark.clone() };
         let written = timeout(limit, self.inner.raft.client_write(proposal)).await;
@@ -378,7 +379,7 @@ impl Consensus {
     /// Proves that this node leads: if this returns `Ok`, the node was the leader, followed by a quorum, at
     /// some moment after the call, and everything committed before that moment is in its metadata. Takes at
     /// most [`Config::election_min_ms`].
-    pub(crate) async fn confirm_quorum(&self) -> Result<(), ConfirmError> {
+    pub async fn confirm_quorum(&self) -> Result<(), ConfirmError> {
         let limit = Instant::now() + self.inner.timeouts.silence();
         loop {
             let confirmed = tokio::time::timeout_at(limit, self.inner.raft.ensure_linearizable()).await;
@@ -405,13 +406,13 @@ impl Consensus {
     /// The term in which this node leads, if it is proved that no other node led until some moment after the
     /// call. Unlike [`Consensus::confirm_quorum`], this does not wait for a disk, and entries committed by
     /// earlier leaders may be missing from the metadata. Takes at most [`Config::election_min_ms`].
-    pub(crate) async fn confirm_term(&self) -> Option<u64> {
+    pub async fn confirm_term(&self) -> Option<u64> {
         (self.inner.confirm)().await
     }
 
     /// Adds `node`, reached at `address`, as a member without a vote, or changes the address of an existing
     /// member. Only on the leader. Does not wait until the node has the log. Harmless if repeated.
-    pub(crate) async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ProposeError> {
+    pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), ProposeError> {
         let known = self.node(node);
         let node = [(node, BasicNode::new(address))].into_iter().collect_tree();
         match known {
@@ -438,7 +439,7 @@ impl Consensus {
 
     /// Removes `node`, a voter or a learner, from the group. Its identifier must not be used again. Only on
     /// the leader. A leader that removes itself ends up as a learner, and the next leader must remove it.
-    pub(crate) async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
+    pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
         let stored = self.inner.raft.metrics().borrow().membership_config.clone();
         if stored.voter_ids().any(|voter| voter == node) {
             self.change(ChangeMembers::RemoveVoters([node].into_iter().collect_tree())).await?;
@@ -451,19 +452,19 @@ impl Consensus {
 
     /// Reports that the process of `node` has closed its links to this node: if it was the leader, an
     /// election need not wait for the timeout.
-    pub(crate) fn note_gone(&self, node: NodeId) {
+    pub fn note_gone(&self, node: NodeId) {
         self.inner.pulse.end(node);
     }
 
     /// Reports whether answers of `leader` take too long to reach this node. If so, messages from it no longer
     /// keep this node from electing another leader.
-    pub(crate) fn note_distance(&self, leader: NodeId, is_too_far: bool) {
+    pub fn note_distance(&self, leader: NodeId, is_too_far: bool) {
         self.inner.pulse.note_distance(leader, is_too_far);
     }
 
     /// Answers a message from another member: a frame whose kind [belongs to the group](is_own_kind). An
     /// error is meant for the log, and to be sent back as a refusal.
-    pub(crate) async fn handle(&self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+    pub async fn handle(&self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
         let raft = &self.inner.raft;
         match kind {
             PRE_VOTE => {
@@ -532,7 +533,7 @@ impl Consensus {
     }
 
     /// Leaves the group and closes the file. Calls on other handles fail from then on.
-    pub(crate) async fn shutdown(&self) {
+    pub async fn shutdown(&self) {
         self.inner.watchman.abort();
         // An error means that the library had already stopped because of a panic.
         let _ = self.inner.raft.shutdown().await;

@@ -5,15 +5,15 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use shoal_base::ordered::CollectTree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The smallest part of the shared settings that an edit changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Item {
+pub enum Item {
     /// All rules of a user.
     User(Vec<u8>),
     /// The default user's password, if `requirepass` is all that the files say about that user.
@@ -36,38 +36,38 @@ impl fmt::Display for Item {
 }
 
 /// Values in the form in which CONFIG GET and ACL LIST print them, so that spelling and comments make no difference.
-pub(crate) type Values = BTreeMap<Item, Vec<u8>>;
+pub type Values = BTreeMap<Item, Vec<u8>>;
 
 /// Stands for a value, which may be long or secret.
-pub(crate) fn fingerprint(value: &[u8]) -> u64 {
+pub fn fingerprint(value: &[u8]) -> u64 {
     u64::from_le_bytes(*Sha256::digest(value).first_chunk().expect("a digest has 32 bytes"))
 }
 
 /// What the files of one member declare.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub struct Record {
     /// How many databases its process can hold.
-    pub(crate) databases: usize,
-    pub(crate) fingerprints: BTreeMap<Item, u64>,
+    pub databases: usize,
+    pub fingerprints: BTreeMap<Item, u64>,
     /// The edits that are not in effect yet.
-    pub(crate) refused: BTreeMap<Item, Refusal>,
+    pub refused: BTreeMap<Item, Refusal>,
 }
 
 /// Why an edit is not in effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusal {
-    pub(crate) why: Reason,
+pub struct Refusal {
+    pub why: Reason,
     /// The fingerprint of the value that it was to replace. Once that has changed, the later wish counts.
-    pub(crate) replaces: Option<u64>,
+    pub replaces: Option<u64>,
     /// The fingerprint that the files had before it. A record has no place for that, so it is stored under [`Key::Former`].
     #[serde(skip)]
-    pub(crate) former: Option<u64>,
+    pub former: Option<u64>,
 }
 
 /// The reason in a [`Refusal`]. It is stored as its text, so those of the variants must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub(crate) enum Reason {
+pub enum Reason {
     /// The outcome of the edit is unknown.
     Unanswered,
     /// The edit has not been made.
@@ -81,7 +81,7 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         match self {
             Reason::Unanswered => "the cluster has not answered",
             Reason::Refused(why) => why,
@@ -94,7 +94,7 @@ impl Reason {
     }
 
     /// Whether an attempt has failed, as opposed to none being due.
-    pub(crate) fn is_failure(&self) -> bool {
+    pub fn is_failure(&self) -> bool {
         matches!(self, Reason::Unanswered | Reason::Refused(_))
     }
 }
@@ -114,7 +114,7 @@ impl From<Reason> for String {
 
 impl Record {
     /// The record of `node`. A new member has none, nor has one that has only run 0.1.0.
-    pub(crate) fn of(map: &Metadata, node: NodeId) -> Option<Record> {
+    pub fn of(map: &Metadata, node: NodeId) -> Option<Record> {
         let mut record: Record = map.decoded(Key::Declared(node))?;
         let former: BTreeMap<Item, u64> = map.decoded(Key::Former(node)).unwrap_or_default();
         record.refused.iter_mut().for_each(|(item, refusal)| refusal.former = former.get(item).copied());
@@ -122,7 +122,7 @@ impl Record {
     }
 
     /// The settings that make this the record of `node`, and remove those of former members.
-    pub(crate) fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
+    pub fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
         let own = Key::Declared(node).entry(postcard::to_stdvec(self).ok());
         let former: BTreeMap<_, _> =
             self.refused.iter().filter_map(|(item, refusal)| Some((item, refusal.former?))).collect_tree();
@@ -133,23 +133,23 @@ impl Record {
     }
 
     /// The settings that remove the records of former members.
-    pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
+    pub fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
         map.of_former_members(Family::Declared).chain(map.of_former_members(Family::Former))
     }
 
     /// Whether these files have a value for `item`, and not the one with this `fingerprint`.
-    pub(crate) fn disputes(&self, item: &Item, fingerprint: Option<&u64>) -> bool {
+    pub fn disputes(&self, item: &Item, fingerprint: Option<&u64>) -> bool {
         self.fingerprints.get(item).is_some_and(|own| Some(own) != fingerprint)
     }
 
     /// The edits that have yet to take effect.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = (&Item, &Reason)> {
+    pub fn waiting(&self) -> impl Iterator<Item = (&Item, &Reason)> {
         let reasons = self.refused.iter().map(|(item, refusal)| (item, &refusal.why));
         reasons.filter(|(_, why)| **why != Reason::Overtaken)
     }
 
     /// The items that have changed, if the files now have these `fingerprints`.
-    pub(crate) fn edits(&self, fingerprints: &BTreeMap<Item, u64>) -> BTreeSet<Item> {
+    pub fn edits(&self, fingerprints: &BTreeMap<Item, u64>) -> BTreeSet<Item> {
         let items = self.fingerprints.keys().chain(fingerprints.keys());
         let changed = items.filter(|item| self.fingerprints.get(item) != fingerprints.get(item));
         changed.cloned().collect_tree()
@@ -158,22 +158,22 @@ impl Record {
 
 /// What has made a user. It is noted once a member's files have that user, and outlasts that member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Origin {
+pub enum Origin {
     File,
     /// ACL SAVE or CONFIG REWRITE has put it into the file.
     Command,
 }
 
 impl Origin {
-    pub(crate) fn key(user: &[u8]) -> Key<'static> {
+    pub fn key(user: &[u8]) -> Key<'static> {
         Key::Origin(fingerprint(user))
     }
 
-    pub(crate) fn of(map: &Metadata, user: &[u8]) -> Option<Origin> {
+    pub fn of(map: &Metadata, user: &[u8]) -> Option<Origin> {
         map.decoded(Origin::key(user))
     }
 
-    pub(crate) fn entry(self, user: &[u8]) -> Entry {
+    pub fn entry(self, user: &[u8]) -> Entry {
         Origin::key(user).entry(postcard::to_stdvec(&self).ok())
     }
 }

@@ -4,25 +4,25 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::VecSet;
+use shoal_base::ordered::VecSet;
 
 /// Whether `node` has told that it cannot store changes.
-pub(crate) fn is_failing(map: &Metadata, node: NodeId) -> bool {
+pub fn is_failing(map: &Metadata, node: NodeId) -> bool {
     failing(map).contains(&node)
 }
 
 /// The nodes that have told so.
-pub(crate) fn failing(map: &Metadata) -> VecSet<NodeId> {
+pub fn failing(map: &Metadata) -> VecSet<NodeId> {
     map.keys_of(Family::FailingDisk).filter_map(Key::node).collect()
 }
 
 /// The nodes that may be given partitions, and can store their changes.
-pub(crate) fn writers(map: &Metadata) -> impl Iterator<Item = NodeId> {
+pub fn writers(map: &Metadata) -> impl Iterator<Item = NodeId> {
     let failing = failing(map);
     map.members.keys().copied().filter(move |node| map.takes_partitions(*node) && !failing.contains(node))
 }
 
 /// The setting that tells whether the disk of `node` is failing.
-pub(crate) fn setting(node: NodeId, is_failing: bool) -> Entry {
+pub fn setting(node: NodeId, is_failing: bool) -> Entry {
     Key::FailingDisk(node).entry(is_failing.then(Vec::new))
 }

@@ -11,7 +11,7 @@ use super::metadata::{Assignment, Metadata, NodeId};
 use super::{disks, logged, returning};
 
 /// Why `node` has to stay a member, if it has to.
-pub(crate) fn obstacle(map: &Metadata, voters: &Voters, node: NodeId) -> Option<&'static str> {
+pub fn obstacle(map: &Metadata, voters: &Voters, node: NodeId) -> Option<&'static str> {
     let lacks_copies =
         |a: &Assignment| a.in_sync.iter().filter(|holder| map.serves(**holder)).count() < map.copies;
     Some(if map.is_up(node) {
@@ -41,7 +41,7 @@ fn may_have_last_files(map: &Metadata, node: NodeId) -> bool {
 
 /// The entries that remove what `node`, which is no member any more, has told of its memory, its disk and its files. With
 /// its [`Record`], it would apply old edits when it returns, and undo what has been set since.
-pub(crate) fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = Entry> {
+pub fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = Entry> {
     let of_disk = [returning::disk_setting(node, None), disks::setting(node, false)];
     Capacity::of_former_members(map)
         .chain(logged::of_former_members(map))
@@ -52,8 +52,8 @@ pub(crate) fn leftovers(map: &Metadata, node: NodeId) -> impl Iterator<Item = En
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::Change;
-    use crate::cluster::metadata::tests::{admit, member};
+    use crate::metadata::Change;
+    use crate::metadata::samples::{admit, member};
 
     /// Whether the fourth member, which is down, stays after `edit`. The first two hold everything, and three vote.
     fn stays(edit: impl FnOnce(&mut Metadata, &mut Voters)) -> bool {

@@ -5,64 +5,64 @@
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};
-use crate::ordered::VecMap;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::VecMap;
 
 /// The bits of an identifier that tell a gateway from a member.
 const TAG_MASK: NodeId = !0 << 40;
 /// Stands for all gateways. The identifier of each begins with these bits.
-pub(crate) const ALL: NodeId = 0x6a7e3a << 40;
+pub const ALL: NodeId = 0x6a7e3a << 40;
 /// How many names the gateways share for their proposals.
 const PROPOSERS: NodeId = 16;
 /// How long the lease of a gateway lasts at most, in ns, if those of members have the usual length. It is shorter than theirs, so that
 /// a silent gateway is off the list within one of them.
-pub(crate) const LEASE_NS: u64 = 350_000_000;
+pub const LEASE_NS: u64 = 350_000_000;
 
 #[inline]
-pub(crate) fn is_gateway(node: NodeId) -> bool {
+pub fn is_gateway(node: NodeId) -> bool {
     node & TAG_MASK == ALL
 }
 
 /// The name of the gateway at `address`. A member on its machine may have the same port.
-pub(crate) fn name_of(address: &str) -> String {
+pub fn name_of(address: &str) -> String {
     format!("gateway@{address}")
 }
 
 /// The identifier for a process of a gateway.
-pub(crate) fn new_gateway_id() -> NodeId {
+pub fn new_gateway_id() -> NodeId {
     ALL | fastrand::u64(PROPOSERS..=!TAG_MASK)
 }
 
 /// The identifier for a new member.
-pub(crate) fn new_member_id() -> NodeId {
+pub fn new_member_id() -> NodeId {
     std::iter::repeat_with(|| fastrand::u64(1..))
         .find(|node| !is_gateway(*node))
         .expect("it goes on for ever")
 }
 
 /// The name under which `node` proposes a [`Change::Once`]. The metadata keep each name for good.
-pub(crate) fn proposer(node: NodeId) -> NodeId {
+pub fn proposer(node: NodeId) -> NodeId {
     if is_gateway(node) { ALL | (node % PROPOSERS) } else { node }
 }
 
 /// Tells one listing of a gateway from its others. It is never 0.
-pub(crate) type Token = u64;
+pub type Token = u64;
 
 /// The listed gateways.
-pub(crate) fn listed(map: &Metadata) -> VecMap<NodeId, Token> {
+pub fn listed(map: &Metadata) -> VecMap<NodeId, Token> {
     map.decoded(Key::ListedGateways).unwrap_or_default()
 }
 
 /// A request to change the list. It does no harm if it is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Listing {
+pub enum Listing {
     Add(NodeId),
     Remove(NodeId, Token),
 }
 
 /// The change that grants these `requests`; `None` if they ask for nothing new. It must follow `map` without another change of the list
 /// in between.
-pub(crate) fn change(map: &Metadata, requests: &[Listing]) -> Option<Change> {
+pub fn change(map: &Metadata, requests: &[Listing]) -> Option<Change> {
     let before = listed(map);
     let mut list = before.clone();
     for request in requests.iter().copied() {
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn all_gateways_propose_under_a_few_names() {
-        let names = crate::ordered::VecSet::from_iter((0..1000).map(|_| proposer(new_gateway_id())));
+        let names = shoal_base::ordered::VecSet::from_iter((0..1000).map(|_| proposer(new_gateway_id())));
         assert!(names.len() as u64 <= PROPOSERS);
         assert_eq!(proposer(7), 7);
     }

@@ -16,7 +16,7 @@
 
 use super::metadata::{Change, Metadata, NodeId, Standing};
 use super::{returning, zones};
-use crate::ordered::{ColdSort, VecSet};
+use shoal_base::ordered::{ColdSort, VecSet};
 
 /// The number of hint holders in a cluster that has so many members, unless more are [`needed`].
 const USUAL: usize = 5;
@@ -32,14 +32,14 @@ fn quorum(count: usize) -> usize {
 }
 
 /// Whether an entry is as safe as in `copies` copies if `holders`, including its primary, have it.
-pub(crate) fn suffices(hint_holders: &VecSet<NodeId>, holders: &VecSet<NodeId>, copies: usize) -> bool {
+pub fn suffices(hint_holders: &VecSet<NodeId>, holders: &VecSet<NodeId>, copies: usize) -> bool {
     hint_holders.len() >= needed(copies)
         && hint_holders.intersection(holders).count() >= quorum(hint_holders.len())
 }
 
 /// Whether the hint holders that have not told what they have, including the failed primary, may have been enough to
 /// answer a client.
-pub(crate) fn may_lack(hint_holders: &VecSet<NodeId>, silent: &VecSet<NodeId>) -> bool {
+pub fn may_lack(hint_holders: &VecSet<NodeId>, silent: &VecSet<NodeId>) -> bool {
     hint_holders.intersection(silent).count() >= too_many_silent(hint_holders.len())
 }
 
@@ -50,12 +50,12 @@ fn too_many_silent(count: usize) -> usize {
 }
 
 /// Whether the process of a hint holder has certainly ended, and with it all that it kept.
-pub(crate) fn is_gone(map: &Metadata, node: NodeId) -> bool {
+pub fn is_gone(map: &Metadata, node: NodeId) -> bool {
     !map.members.contains_key(&node) || returning::has_successor(map, node)
 }
 
 /// The hint holders that are down or have restarted. With one of these, a single further death may make successors wait.
-pub(crate) fn silent(map: &Metadata) -> VecSet<NodeId> {
+pub fn silent(map: &Metadata) -> VecSet<NodeId> {
     map.keepers.iter().filter(|(node, process)| !map.runs(**node, **process)).map(|(node, _)| *node).collect()
 }
 
@@ -140,8 +140,8 @@ pub fn step(map: &Metadata, is_informed: impl Fn(NodeId) -> bool) -> Option<Chan
 mod tests {
 
     use super::*;
-    use crate::cluster::metadata::tests::member;
-    use crate::ordered::VecSet;
+    use crate::metadata::samples::member;
+    use shoal_base::ordered::VecSet;
 
     fn subsets(of: &VecSet<NodeId>) -> impl Iterator<Item = VecSet<NodeId>> {
         (0..1_u32 << of.len()).map(|bits| {

@@ -7,28 +7,22 @@
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};
 use super::{absence, disks};
-use crate::ordered::VecSet;
+use shoal_base::ordered::VecSet;
 
 /// The homes of all partitions, each with the oldest first. So the nodes that stand in for others come last.
 #[derive(Default, PartialEq, Eq)]
-pub(crate) struct Homes(Vec<Vec<NodeId>>);
+pub struct Homes(Vec<Vec<NodeId>>);
 
 /// The nodes, and the homes as indexes into them.
 type Stored = (Vec<NodeId>, Vec<Vec<usize>>);
 
 /// Whether the plan waits for a member that has been away for `away_ns`. `delay_ns` is `cluster-rebuild-delay`.
-pub(crate) fn is_awaited(
-    map: &Metadata,
-    node: NodeId,
-    away_ns: u64,
-    delay_ns: u64,
-    is_loading: bool,
-) -> bool {
+pub fn is_awaited(map: &Metadata, node: NodeId, away_ns: u64, delay_ns: u64, is_loading: bool) -> bool {
     away_ns < delay_ns && !absence::is_drained(map, node) || delay_ns > 0 && is_loading
 }
 
 impl Homes {
-    pub(crate) fn of(map: &Metadata) -> Homes {
+    pub fn of(map: &Metadata) -> Homes {
         let (nodes, homes): Stored = map.decoded(Key::Homes).unwrap_or_default();
         Homes(
             homes
@@ -38,18 +32,12 @@ impl Homes {
         )
     }
 
-    pub(crate) fn get(&self, partition: u8) -> &[NodeId] {
+    pub fn get(&self, partition: u8) -> &[NodeId] {
         self.0.get(usize::from(partition)).map_or(&[], Vec::as_slice)
     }
 
     /// Whether `partition` lacks copies at the `writers`, but only those of homes that are `awaited`.
-    pub(crate) fn waits(
-        &self,
-        map: &Metadata,
-        partition: u8,
-        writers: &[NodeId],
-        awaited: &VecSet<NodeId>,
-    ) -> bool {
+    pub fn waits(&self, map: &Metadata, partition: u8, writers: &[NodeId], awaited: &VecSet<NodeId>) -> bool {
         let assignment = &map.partitions[usize::from(partition)];
         // A drained node may give up its copy only once the others have all.
         if assignment.in_sync.iter().any(|node| map.is_draining(*node) && !awaited.contains(node)) {

@@ -6,31 +6,31 @@
 //! with the lowest identifier.
 
 use super::metadata::{Member, Metadata, NodeId};
-use crate::ordered::VecSet;
-use crate::text::address::{Address, DEFAULT_PORT};
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::VecSet;
+use shoal_base::text::address::{Address, DEFAULT_PORT};
 use std::cmp::Reverse;
 
 /// How long a node must hear nothing new before it founds the cluster that all wait for, in ns.
 const FOUNDING_DELAY_NS: u64 = 3_000_000_000;
 
 /// A node that waits for a cluster: its identifier, and the address at which it listens for others.
-pub(crate) type Waiting = (NodeId, String);
+pub type Waiting = (NodeId, String);
 
 /// The data with which a new node has started. Later data is greater, and the default stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Backup {
+pub struct Backup {
     /// Without keys, it may still have caches and libraries.
-    pub(crate) has_keys: bool,
+    pub has_keys: bool,
     /// When it was saved, as Unix time in s.
-    pub(crate) saved_s: u64,
+    pub saved_s: u64,
     /// Equal for copies of one file.
-    pub(crate) fingerprint: u64,
+    pub fingerprint: u64,
 }
 
 /// The answer to a node that wants to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Prepared {
+pub enum Prepared {
     /// The cluster's identifier, and what its members prove to each other.
     Cluster(u64, u128),
     /// This node waits for a cluster itself.
@@ -46,7 +46,7 @@ pub(crate) enum Prepared {
 const PATIENCE: usize = 10;
 
 /// What a waiting node knows of other waiting nodes.
-pub(crate) struct BootstrapState {
+pub struct BootstrapState {
     me: Waiting,
     first: Waiting,
     own_backup: Backup,
@@ -68,7 +68,7 @@ impl BootstrapState {
     }
 
     /// The same for a node that has started with the data `own`.
-    pub(crate) fn with_backup(me: Waiting, own: Backup, now_ns: u64) -> BootstrapState {
+    pub fn with_backup(me: Waiting, own: Backup, now_ns: u64) -> BootstrapState {
         BootstrapState {
             first: me.clone(),
             me,
@@ -82,12 +82,12 @@ impl BootstrapState {
     }
 
     /// The backup of the first node.
-    pub(crate) fn first_backup(&self) -> Backup {
+    pub fn first_backup(&self) -> Backup {
         self.first_backup
     }
 
     /// The waiting node that is to found the cluster.
-    pub(crate) fn first(&self) -> &Waiting {
+    pub fn first(&self) -> &Waiting {
         &self.first
     }
 
@@ -98,7 +98,7 @@ impl BootstrapState {
     }
 
     /// Takes note of another waiting node, and of its `backup`.
-    pub(crate) fn hear_with(&mut self, other: Waiting, backup: Backup, now_ns: u64) {
+    pub fn hear_with(&mut self, other: Waiting, backup: Backup, now_ns: u64) {
         let first = (Reverse(self.first_backup), self.first.0);
         if (Reverse(backup), other.0) < first && !self.gone.contains(&other.0) {
             self.put_first(other, backup, now_ns);
@@ -113,7 +113,7 @@ impl BootstrapState {
     }
 
     /// Records whether the first node answered.
-    pub(crate) fn note_first(&mut self, answers: bool, now_ns: u64) {
+    pub fn note_first(&mut self, answers: bool, now_ns: u64) {
         self.failures = if answers { 0 } else { self.failures + 1 };
         if self.failures == PATIENCE {
             self.gone.insert(self.first.0);
@@ -122,14 +122,14 @@ impl BootstrapState {
     }
 
     /// The answer to other waiting nodes.
-    pub(crate) fn answer(&self) -> Prepared {
+    pub fn answer(&self) -> Prepared {
         Prepared::Waits { first: self.first.clone(), among_waiting: self.among_waiting }
     }
 
     /// Records how the nodes that this node names have answered; returns whether to found the cluster.
     /// `waiting` says whether all of them are waiting, `settled` whether all nodes that these name are
     /// waiting, too. A node that does not answer may belong to an existing cluster.
-    pub(crate) fn note_round(&mut self, waiting: bool, settled: bool, now_ns: u64) -> bool {
+    pub fn note_round(&mut self, waiting: bool, settled: bool, now_ns: u64) -> bool {
         self.among_waiting = waiting;
         if !(waiting && settled) {
             self.since_ns = now_ns;
@@ -142,14 +142,14 @@ impl BootstrapState {
 }
 
 /// The address at which `node` listens for other members.
-pub(crate) fn address_of(map: &Metadata, node: NodeId) -> Option<String> {
+pub fn address_of(map: &Metadata, node: NodeId) -> Option<String> {
     map.members.get(&node).map(Member::cluster_address)
 }
 
 /// The cluster address of the member that `seed` names, as far as the name tells: a client address,
 /// optionally followed by `@` and the port for other nodes. Without that, the default port is assumed, which
 /// may be wrong.
-pub(crate) fn named(seed: &str) -> Option<String> {
+pub fn named(seed: &str) -> Option<String> {
     if let Some((client, cluster_port)) = seed.split_once('@') {
         return Some(format!("{}:{cluster_port}", Address::host_of(client)));
     }
@@ -158,7 +158,7 @@ pub(crate) fn named(seed: &str) -> Option<String> {
 }
 
 /// The cluster address of the member that `seed` names, according to its answer to CLUSTER NODES.
-pub(crate) fn told(seed: &str, nodes: &str) -> Option<String> {
+pub fn told(seed: &str, nodes: &str) -> Option<String> {
     let host = Address::host_of(seed);
     let me =
         nodes.lines().find(|line| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself")))?;

@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::str::FromStr;
 
 /// A setting with its new value; `None` removes it.
-pub(crate) type Entry = (Setting, Option<Vec<u8>>);
+pub type Entry = (Setting, Option<Vec<u8>>);
 
 /// The name of one piece of that state. The file that each comment names defines the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Key<'a> {
+pub enum Key<'a> {
     /// The length in ms that no valid lease exceeds: `lease.rs`.
     LeaseBound,
     /// The nodes that a recovery has gone on without: `recovery.rs`.
@@ -90,7 +90,7 @@ pub(crate) enum Key<'a> {
 
 /// The keys whose names begin alike, and which can therefore be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
+pub enum Family {
     Capacity,
     Shortage,
     WrittenOff,
@@ -111,7 +111,7 @@ pub(crate) enum Family {
 
 impl<'a> Key<'a> {
     /// The key that `setting` stores. `None` for real settings, and for names that this version does not know.
-    pub(crate) fn of(setting: &'a Setting) -> Option<Key<'a>> {
+    pub fn of(setting: &'a Setting) -> Option<Key<'a>> {
         let Setting::Directive(name) = setting else { return None };
         Some(match name.as_str() {
             "cluster-lease-bound" => Key::LeaseBound,
@@ -142,17 +142,17 @@ impl<'a> Key<'a> {
     }
 
     /// The setting that stores it.
-    pub(crate) fn setting(self) -> Setting {
+    pub fn setting(self) -> Setting {
         Setting::Directive(self.to_string())
     }
 
     /// The part of a change that gives it this `value`.
-    pub(crate) fn entry(self, value: Option<Vec<u8>>) -> Entry {
+    pub fn entry(self, value: Option<Vec<u8>>) -> Entry {
         (self.setting(), value)
     }
 
     /// Its value among these `settings`, unless it is missing or removed.
-    pub(crate) fn value_in(self, settings: &Agreed) -> Option<&[u8]> {
+    pub fn value_in(self, settings: &Agreed) -> Option<&[u8]> {
         settings.get(&self.setting())?.as_deref()
     }
 
@@ -248,7 +248,7 @@ impl Family {
     }
 
     /// The range of the settings that it [contains](Family::contains).
-    pub(crate) fn names(self) -> Range<Setting> {
+    pub fn names(self) -> Range<Setting> {
         let mut end = self.prefix().to_owned();
         let last = end.pop().expect("no prefix is empty");
         end.push(char::from(last as u8 + 1));
@@ -310,22 +310,22 @@ impl Family {
 
 impl Metadata {
     /// The value of `key`, unless it is missing or removed.
-    pub(crate) fn value(&self, key: Key<'_>) -> Option<&[u8]> {
+    pub fn value(&self, key: Key<'_>) -> Option<&[u8]> {
         key.value_in(&self.settings)
     }
 
     /// The value of `key`, if it is a number in decimal digits.
-    pub(crate) fn number<N: FromStr>(&self, key: Key<'_>) -> Option<N> {
+    pub fn number<N: FromStr>(&self, key: Key<'_>) -> Option<N> {
         str::from_utf8(self.value(key)?).ok()?.parse().ok()
     }
 
     /// The value of `key`, if it is a `T` in postcard's encoding.
-    pub(crate) fn decoded<T: DeserializeOwned>(&self, key: Key<'_>) -> Option<T> {
+    pub fn decoded<T: DeserializeOwned>(&self, key: Key<'_>) -> Option<T> {
         postcard::from_bytes(self.value(key)?).ok()
     }
 
     /// The keys of a `family` that have values, in the order of their names.
-    pub(crate) fn keys_of(&self, family: Family) -> impl Iterator<Item = Key<'_>> {
+    pub fn keys_of(&self, family: Family) -> impl Iterator<Item = Key<'_>> {
         self.settings
             .range(family.names())
             .filter(|(_, value)| value.is_some())
@@ -333,7 +333,7 @@ impl Metadata {
     }
 
     /// The entries that remove the keys of a `family` whose nodes are no members any more.
-    pub(crate) fn of_former_members(&self, family: Family) -> impl Iterator<Item = Entry> {
+    pub fn of_former_members(&self, family: Family) -> impl Iterator<Item = Entry> {
         let is_former = |key: &Key| key.node().is_some_and(|node| !self.members.contains_key(&node));
         self.keys_of(family).filter(is_former).map(|key| key.entry(None))
     }
@@ -342,10 +342,9 @@ impl Metadata {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::Change;
-    use crate::cluster::metadata::tests::member;
-    use crate::config::table::Id;
-    use crate::state::cluster::announced::TOLD;
+    use crate::metadata::Change;
+    use crate::metadata::samples::member;
+    use shoal_base::config::table::Id;
 
     /// One key of each kind, with the name that existing clusters have stored.
     const STORED: [(Key, &str); 34] = [
@@ -409,10 +408,6 @@ mod tests {
                     assert_eq!(family.parse(rest), Some(key));
                 }
             }
-        }
-        for id in TOLD {
-            let key = Key::Announced { directive: id.name(), node: 26 };
-            assert_eq!(Key::of(&key.setting()), Some(key));
         }
     }
 

@@ -18,9 +18,9 @@ use super::metadata::{Change, Member, Metadata, NodeId, Standing};
 use super::plan::next_step;
 use super::returning;
 use super::stalls::Stalls;
-use crate::ordered::{VecMap, VecSet};
 use judge::Judge;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::{VecMap, VecSet};
 
 mod judge;
 #[cfg(test)]
@@ -41,10 +41,10 @@ const AWAY_TIMEOUT_NS: u64 = 300_000_000;
 /// How long a member whose address another one has taken is silent before data held only by it is given up, in ns.
 pub(crate) const LOST_TIMEOUT_NS: u64 = 30_000_000_000;
 /// The least such time for a member whose process may run, in ns: if only its network is cut, its data is still there.
-pub(crate) const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
+pub const CUT_OFF_TIMEOUT_NS: u64 = 600_000_000_000;
 /// A member that does not know a version of the metadata this long after the leader does is as good as silent: its
 /// disk may hang. In ns.
-pub(crate) const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
+pub const BEHIND_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long a node may take from entering the Raft group to becoming a member, in ns.
 const STRANGER_TIMEOUT_NS: u64 = 60_000_000_000;
 /// How long the plan waits for a silent hint holder to be replaced, in ns.
@@ -156,7 +156,7 @@ impl Leader {
     }
 
     /// Sets how long leases should be in this term, in ms.
-    pub(crate) fn want_leases_of(&mut self, wanted_ms: u64) {
+    pub fn want_leases_of(&mut self, wanted_ms: u64) {
         self.wanted_ms = Some(wanted_ms);
     }
 
@@ -243,7 +243,7 @@ impl Leader {
     }
 
     /// Records what a member has reported with its request for a lease.
-    pub(crate) fn note_stalls(&mut self, node: NodeId, stalls: Stalls) {
+    pub fn note_stalls(&mut self, node: NodeId, stalls: Stalls) {
         self.judge.note_stalls(node, stalls);
     }
 
@@ -304,12 +304,7 @@ impl Leader {
 
     /// A node that must be removed from the Raft group: it has been one of the `learners` for a while without being
     /// a member. It, or the leader, died while it joined or left.
-    pub(crate) fn stranger(
-        &mut self,
-        map: &Metadata,
-        learners: &VecSet<NodeId>,
-        now_ns: u64,
-    ) -> Option<NodeId> {
+    pub fn stranger(&mut self, map: &Metadata, learners: &VecSet<NodeId>, now_ns: u64) -> Option<NodeId> {
         let found = learners.iter().filter(|node| !map.members.contains_key(node));
         let found = found.map(|node| (*node, self.strangers.get(node).copied().unwrap_or(now_ns)));
         self.strangers = found.collect();

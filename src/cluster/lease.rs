@@ -18,7 +18,7 @@
 
 use super::key::Key;
 use super::metadata::{Change, Metadata, NodeId};
-use crate::ordered::VecMap;
+use shoal_base::ordered::VecMap;
 
 /// How long a lease lasts, unless `cluster-lease-time` asks for more.
 pub const LEASE_MS: u64 = 500;
@@ -27,13 +27,13 @@ pub(super) const MARGIN_MS: u64 = 50;
 const MS: u64 = 1_000_000;
 
 /// No valid lease is longer than this many ms.
-pub(crate) fn bound_ms(map: &Metadata) -> u64 {
+pub fn bound_ms(map: &Metadata) -> u64 {
     let bound_ms = map.number::<u32>(Key::LeaseBound);
     bound_ms.map_or(LEASE_MS, |bound_ms| LEASE_MS.max(bound_ms.into()))
 }
 
 /// The time that is to leases of `lease_ms` what `usual` is to those of [`LEASE_MS`].
-pub(crate) fn stretch(usual: u64, lease_ms: u64) -> u64 {
+pub fn stretch(usual: u64, lease_ms: u64) -> u64 {
     usual.saturating_mul(lease_ms) / LEASE_MS
 }
 

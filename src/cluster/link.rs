@@ -45,21 +45,22 @@ mod wire;
 
 pub use bundle::Bundle;
 pub use connection::Connection;
-pub(crate) use connection::{Admission, Terms};
-pub(crate) use error::CLONED;
+pub use connection::{Admission, Terms};
+pub use error::CLONED;
 pub use error::LinkError;
+pub(crate) use frame::FIRST_OWN_KIND;
 pub use frame::Frame;
-pub(crate) use frame::{FIRST_OWN_KIND, TooLarge};
+pub use frame::TooLarge;
 pub use handshake::{Identity, Peer, VERSIONS};
-pub(crate) use parts::LARGE_BYTES;
-pub(crate) use pending::Veto;
-pub(crate) use pieces::Payload;
-pub(crate) use queue::{CallError, Limits};
+pub use parts::LARGE_BYTES;
+pub use pending::Veto;
+pub use pieces::Payload;
+pub use queue::{CallError, Limits};
 pub use queue::{Reply, Sender};
-pub(crate) use route::{Route, Steering};
-pub(crate) use traffic::Traffic;
-pub(crate) use turn::WorkerTurn;
-pub(crate) use wire::{Tls, Wire};
+pub use route::{Route, Steering};
+pub use traffic::Traffic;
+pub use turn::WorkerTurn;
+pub use wire::{Tls, Wire};
 
 use arrayvec::ArrayVec;
 use bytes::BytesMut;
@@ -101,7 +102,7 @@ const MAX_STEP_BYTES: usize = 4 << 10;
 const RELAYED_SILENCE: Duration = Duration::from_secs(3);
 
 /// Receives the peer's requests and messages, in batches: those of one read.
-pub(crate) trait Handler {
+pub trait Handler {
     /// Shows the kinds and payloads of the next frames, before they are handled.
     fn begin<'f>(&mut self, _frames: impl Iterator<Item = (u8, &'f [u8])>) {}
 
@@ -186,7 +187,7 @@ pub struct Link {
 
 impl Link {
     /// A link that begins with `connection`.
-    pub(crate) fn new(connection: Connection, limits: Limits) -> Link {
+    pub fn new(connection: Connection, limits: Limits) -> Link {
         Link {
             sender: Sender::new(connection.peer, limits),
             since: connection.since,
@@ -219,28 +220,28 @@ impl Link {
     }
 
     /// Prepares the link for heavy traffic both ways. Both sides have to do so.
-    pub(crate) fn share(&mut self) {
+    pub fn share(&mut self) {
         self.is_shared = true;
         self.probe = (*self.route.borrow() == Route::Direct).then(Probe::new);
     }
 
     /// See [`Connection::name`].
-    pub(crate) fn name(&self) -> u64 {
+    pub fn name(&self) -> u64 {
         self.name
     }
 
     /// The node at the other end.
-    pub(crate) fn peer(&self) -> &Peer {
+    pub fn peer(&self) -> &Peer {
         self.sender.peer()
     }
 
     /// A sender for this link.
-    pub(crate) fn sender(&self) -> Sender {
+    pub fn sender(&self) -> Sender {
         self.sender.clone()
     }
 
     /// The means to give this link other connections.
-    pub(crate) fn steering(&self) -> Steering {
+    pub fn steering(&self) -> Steering {
         Steering {
             route: self.route.subscribe(),
             terms: self.terms.subscribe(),
@@ -251,12 +252,12 @@ impl Link {
     /// Runs the link until it ends, and returns the reason. `handle` gets the peer's requests and messages in
     /// the order they were sent; it answers a request with [`Sender::reply`] or [`Sender::refuse`], at once
     /// or later. It must not block.
-    pub(crate) async fn run(self, handle: impl FnMut(&Sender, Frame)) -> Arc<LinkError> {
+    pub async fn run(self, handle: impl FnMut(&Sender, Frame)) -> Arc<LinkError> {
         self.run_with(handle).await
     }
 
     /// Runs the link like [`Link::run`], for a `handler` that deals with the frames of each read as a batch.
-    pub(crate) async fn run_with(mut self, mut handler: impl Handler) -> Arc<LinkError> {
+    pub async fn run_with(mut self, mut handler: impl Handler) -> Arc<LinkError> {
         let error = match std::future::poll_fn(|cx| self.turn(cx, &mut handler)).await {
             LinkError::Ended if *self.route.borrow() == Route::Relayed => LinkError::RelayEnded,
             error => error,
@@ -417,13 +418,13 @@ impl Link {
         }
         // Beyond this, TCP has the peer wait.
         if self.budget == 0
-            && (self.put_aside_bytes > self.sender.shared().limits().queue || crate::memory::is_short())
+            && (self.put_aside_bytes > self.sender.shared().limits().queue || shoal_base::memory::is_short())
         {
             self.note_heard();
             return Ok(was_left);
         }
         if self.input.capacity() - self.input.len() < LEAST_READ {
-            crate::memory::aside(|| self.input.reserve(READ));
+            shoal_base::memory::aside(|| self.input.reserve(READ));
         }
         let Poll::Ready(count) = read_some(cx, self.stream.read_buf(&mut self.input))? else {
             return Ok(was_left);
@@ -500,7 +501,7 @@ impl Link {
                 }
                 if frame.payload.len() < READ {
                     // It would keep the whole buffer, which a vetoed answer may have made large.
-                    frame.payload = crate::memory::aside(|| frame.payload.to_vec()).into();
+                    frame.payload = shoal_base::memory::aside(|| frame.payload.to_vec()).into();
                 }
             }
             match frame.kind {
@@ -548,7 +549,7 @@ impl Link {
             self.output.shrink();
             (self.heard, self.wrote) = (false, false);
             // The timers of all links drift towards a common wake-up, by a tenth of their interval at most.
-            let delay = crate::process::until_due(limits.ping).max(limits.ping * 9 / 10);
+            let delay = shoal_base::process::until_due(limits.ping).max(limits.ping * 9 / 10);
             self.timer.as_mut().reset(Instant::now() + delay);
         }
         Poll::Pending

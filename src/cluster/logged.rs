@@ -10,21 +10,21 @@ use super::metadata::{Metadata, NodeId};
 const LOG: [u8; 1] = [0];
 
 /// Whether `node` would start from a log.
-pub(crate) fn has_log(map: &Metadata, node: NodeId) -> bool {
+pub fn has_log(map: &Metadata, node: NodeId) -> bool {
     map.value(Key::Saved(node)) == Some(&LOG)
 }
 
 /// The setting that decides [`has_log`].
-pub(crate) fn setting(node: NodeId, has_log: bool) -> Entry {
+pub fn setting(node: NodeId, has_log: bool) -> Entry {
     Key::Saved(node).entry(has_log.then(|| LOG.to_vec()))
 }
 
 /// Whether the `map` has that [`setting`] already.
-pub(crate) fn is_told(map: &Metadata, node: NodeId, has_log: bool) -> bool {
+pub fn is_told(map: &Metadata, node: NodeId, has_log: bool) -> bool {
     map.value(Key::Saved(node)) == has_log.then_some(&LOG[..])
 }
 
 /// The settings that remove what former members have told.
-pub(crate) fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
+pub fn of_former_members(map: &Metadata) -> impl Iterator<Item = Entry> {
     map.of_former_members(Family::Saved)
 }

@@ -14,20 +14,23 @@
 //! primaries never share one.
 
 mod change;
-pub(crate) mod raw;
+pub mod raw;
 
 pub use change::{Change, Outcome};
-pub(crate) use change::{Refusal, size_of_settings};
+pub use change::{Refusal, size_of_settings};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ordered::{PersistentMap, VecMap, VecSet};
+use shoal_base::ordered::{PersistentMap, VecMap, VecSet};
+
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 /// The number of partitions of the keyspace.
-pub(crate) const PARTITIONS: usize = 256;
+pub const PARTITIONS: usize = 256;
 
 /// A member's identifier: random, assigned once, never reused. Zero stands for no node.
 pub type NodeId = u64;
@@ -59,22 +62,22 @@ pub struct Member {
 
 impl Member {
     /// Its name for logs and messages: identifier, host and port.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("{:016x} ({}:{})", self.id, self.host, self.port)
     }
 
     /// Where clients reach it, and how replies name it.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
     /// How `join` names it.
-    pub(crate) fn seed(&self) -> String {
+    pub fn seed(&self) -> String {
         format!("{}@{}", self.address(), self.cluster_port)
     }
 
     /// The port for a client that connects by TLS, or without it.
-    pub(crate) fn client_port(&self, by_tls: bool) -> u16 {
+    pub fn client_port(&self, by_tls: bool) -> u16 {
         if by_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
@@ -84,7 +87,7 @@ impl Member {
     }
 
     /// The address at which it listens for other members.
-    pub(crate) fn cluster_address(&self) -> String {
+    pub fn cluster_address(&self) -> String {
         format!("{}:{}", self.host, self.cluster_port)
     }
 }
@@ -110,11 +113,11 @@ pub struct Assignment {
     /// The in-sync replica that will replace the primary.
     pub hand_over: Option<NodeId>,
     /// Whether the last primary handed over, so that this one has everything.
-    pub(crate) was_handed_over: bool,
+    pub was_handed_over: bool,
     /// Increases with each copy that is given up.
-    pub(crate) given_up: u64,
+    pub given_up: u64,
     /// The epoch in which the partition last began empty: all earlier copies are void.
-    pub(crate) empty_since: u64,
+    pub empty_since: u64,
 }
 
 /// A period in which a partition has one primary and no copy of it is given up. A primary's report about its
@@ -123,7 +126,7 @@ pub struct Assignment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Period {
     /// See [`Assignment::epoch`].
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// See [`Assignment::given_up`].
     pub(crate) given_up: u64,
 }
@@ -145,12 +148,12 @@ impl Assignment {
     }
 
     /// Whether the partition is being copied or handed over.
-    pub(crate) fn is_moving(&self) -> bool {
+    pub fn is_moving(&self) -> bool {
         !self.joining.is_empty() || self.hand_over.is_some()
     }
 
     /// The current period, which reports must name.
-    pub(crate) fn period(&self) -> Period {
+    pub fn period(&self) -> Period {
         Period { epoch: self.epoch, given_up: self.given_up }
     }
 
@@ -180,7 +183,7 @@ pub struct Metadata {
     /// Increases with every effective change.
     pub version: u64,
     /// The cluster's random identifier; 0 before the cluster is founded.
-    pub(crate) cluster: u64,
+    pub cluster: u64,
     /// The members.
     pub members: VecMap<NodeId, Member>,
     /// The nodes that hold each partition.
@@ -190,9 +193,9 @@ pub struct Metadata {
     /// Settings that all nodes share. `None` marks a setting as removed, whatever a node's own configuration
     /// says.
     #[serde(serialize_with = "raw::write_map", deserialize_with = "raw::read_settings")]
-    pub(crate) settings: Agreed,
+    pub settings: Agreed,
     /// Partitions placed by hand, with the node that serves them whenever it can.
-    pub(crate) pins: VecMap<u8, NodeId>,
+    pub pins: VecMap<u8, NodeId>,
     /// Members whose partitions are being moved to others, even while they are down.
     pub draining: VecSet<NodeId>,
     /// Members that keep entries for replicas that do not answer, and the process of each that has all of them: see
@@ -214,10 +217,10 @@ pub enum Setting {
 }
 
 /// Settings and their values; `None` removes a setting.
-pub(crate) type Settings = Vec<(Setting, Option<Vec<u8>>)>;
+pub type Settings = Vec<(Setting, Option<Vec<u8>>)>;
 
 /// The settings that the members have agreed on.
-pub(crate) type Agreed = PersistentMap<Setting, Option<Vec<u8>>>;
+pub type Agreed = PersistentMap<Setting, Option<Vec<u8>>>;
 
 impl Default for Metadata {
     fn default() -> Self {
@@ -238,7 +241,7 @@ impl Default for Metadata {
 
 impl Metadata {
     /// The number of the last [`Change::Once`] of `node` that has been applied.
-    pub(crate) fn last_proposal(&self, node: NodeId) -> Option<u64> {
+    pub fn last_proposal(&self, node: NodeId) -> Option<u64> {
         self.answered.get(&node).map(|(number, _)| *number)
     }
 
@@ -253,12 +256,12 @@ impl Metadata {
     }
 
     /// Whether this process of `node` is believed to run: it is neither down nor replaced.
-    pub(crate) fn runs(&self, node: NodeId, incarnation: u64) -> bool {
+    pub fn runs(&self, node: NodeId, incarnation: u64) -> bool {
         self.is_up(node) && self.members[&node].incarnation == incarnation
     }
 
     /// Whether `node` is a member that holds data and is believed to serve.
-    pub(crate) fn serves(&self, node: NodeId) -> bool {
+    pub fn serves(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(Member::serves)
     }
 
@@ -278,12 +281,12 @@ impl Metadata {
     }
 
     /// Whether the primary of `assignment` is believed to serve.
-    pub(crate) fn is_served(&self, assignment: &Assignment) -> bool {
+    pub fn is_served(&self, assignment: &Assignment) -> bool {
         assignment.primary().is_some_and(|primary| self.serves(primary))
     }
 
     /// Whether `partition` has no serving primary.
-    pub(crate) fn is_unserved(&self, partition: u8) -> bool {
+    pub fn is_unserved(&self, partition: u8) -> bool {
         self.partitions.get(usize::from(partition)).is_some_and(|assignment| !self.is_served(assignment))
     }
 
@@ -296,7 +299,7 @@ impl Metadata {
     }
 
     /// A node's name for logs and messages.
-    pub(crate) fn name(&self, node: NodeId) -> String {
+    pub fn name(&self, node: NodeId) -> String {
         match self.members.get(&node) {
             Some(member) => member.name(),
             None => format!("{node:016x}"),

@@ -5,31 +5,40 @@
 //! [`lead`] is how a leader treats its members. Only [`link`] and [`consensus`] use sockets, files and
 //! clocks; `membership/` drives it all.
 
-pub(crate) mod absence;
-pub(crate) mod capacity;
+// Items are public only for the crates above, so the rules for an API do not apply.
+#![allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    clippy::new_without_default,
+    clippy::result_unit_err,
+    clippy::should_implement_trait
+)]
+
+pub mod absence;
+pub mod capacity;
 pub mod consensus;
-pub(crate) mod declared;
-pub(crate) mod disks;
-pub(crate) mod forgetting;
-pub(crate) mod gateways;
+pub mod declared;
+pub mod disks;
+pub mod forgetting;
+pub mod gateways;
 pub mod hint_holders;
-pub(crate) mod homes;
+pub mod homes;
 pub mod joining;
-pub(crate) mod key;
+pub mod key;
 pub mod lead;
 pub mod lease;
 pub mod link;
-pub(crate) mod logged;
+pub mod logged;
 pub mod metadata;
-pub(crate) mod node_loss;
-pub(crate) mod numbered;
+pub mod node_loss;
+pub mod numbered;
 pub mod plan;
 pub mod probation;
-pub(crate) mod recovery;
-pub(crate) mod regions;
+pub mod recovery;
+pub mod regions;
 pub mod returning;
-pub(crate) mod search;
-pub(crate) mod stalls;
+pub mod search;
+pub mod stalls;
 pub mod time;
-pub(crate) mod unfinished;
-pub(crate) mod zones;
+pub mod unfinished;
+pub mod zones;

@@ -4,10 +4,10 @@
 
 use super::metadata::{Metadata, NodeId, PARTITIONS};
 use super::{capacity, zones};
-use crate::ordered::VecSet;
+use shoal_base::ordered::VecSet;
 
 /// The most partitions that `node` would hold, as primary or replica, once the copies of any one other node are made again.
-pub(crate) fn partitions_after(map: &Metadata, node: NodeId) -> usize {
+pub fn partitions_after(map: &Metadata, node: NodeId) -> usize {
     let held = map.partitions.iter().filter(|assignment| assignment.in_sync.contains(&node)).count();
     if !map.takes_partitions(node) {
         return held;
@@ -35,9 +35,9 @@ fn share(map: &Metadata, nodes: &[NodeId], node: NodeId) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::tests::{admit, member};
-    use crate::cluster::metadata::{Change, Member};
-    use crate::cluster::plan::{completed, forecast};
+    use crate::metadata::samples::{admit, member};
+    use crate::metadata::{Change, Member};
+    use crate::plan::{completed, forecast};
 
     #[test]
     fn the_estimate_agrees_with_the_plan() {

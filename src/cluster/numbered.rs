@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Encodes the fields of `T` by their numbers, as one string of bytes.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Numbered<T>(pub(crate) T);
+pub struct Numbered<T>(pub T);
 
 impl<T: prost::Message> Serialize for Numbered<T> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
@@ -30,8 +30,8 @@ impl<'de, T: prost::Message + Default> Deserialize<'de> for Numbered<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::key::Key;
-    use crate::cluster::metadata::{Change, Metadata};
+    use crate::key::Key;
+    use crate::metadata::{Change, Metadata};
     use postcard::{from_bytes, to_stdvec};
 
     #[derive(Clone, PartialEq, prost::Message)]

@@ -18,7 +18,7 @@ use super::homes::Homes;
 use super::key::Key;
 use super::metadata::{Assignment, Change, Metadata, NodeId, Outcome, Refusal, Setting};
 use super::{disks, probation, zones};
-use crate::ordered::{ColdSort, VecMap, VecSet};
+use shoal_base::ordered::{ColdSort, VecMap, VecSet};
 
 mod returning;
 #[cfg(test)]
@@ -86,7 +86,7 @@ fn planned<'a>(
 
 /// The metadata after `change` and everything that [`plan`] would do because of it, if all succeeds and
 /// nothing else happens.
-pub(crate) fn forecast(metadata: &Metadata, change: Change) -> Result<Metadata, Refusal> {
+pub fn forecast(metadata: &Metadata, change: Change) -> Result<Metadata, Refusal> {
     let mut next = metadata.clone();
     match next.apply(change) {
         Outcome::Refused(why) => Err(why),
@@ -115,7 +115,7 @@ pub(crate) fn completed(mut metadata: Metadata) -> Metadata {
 /// Where the plan is expected to end. Working that out takes milliseconds, for which a node's clients wait, and whoever
 /// watches a move asks again and again.
 #[derive(Default)]
-pub(crate) struct Outlook {
+pub struct Outlook {
     /// The result of [`completed`], and when it was worked out, in ns.
     last: Option<(Metadata, u64)>,
 }
@@ -125,7 +125,7 @@ impl Outlook {
     const LIFE_NS: u64 = 5_000_000_000;
 
     /// What the plan has left to do.
-    pub(crate) fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
+    pub fn left(&mut self, now: &Metadata, now_ns: u64) -> Movement {
         // The homes change with every step of the plan.
         let homes = Key::Homes.setting();
         let is_input = |(setting, _): &(&Setting, &Option<Vec<u8>>)| **setting != homes;
@@ -133,11 +133,9 @@ impl Outlook {
             now_ns.saturating_sub(*at_ns) < Outlook::LIFE_NS
                 && (&now.members, now.copies, &now.pins, &now.draining)
                     == (&then.members, then.copies, &then.pins, &then.draining)
-                && now
-                    .settings
-                    .besides_search()
+                && crate::search::besides_search(&now.settings)
                     .filter(is_input)
-                    .eq(then.settings.besides_search().filter(is_input))
+                    .eq(crate::search::besides_search(&then.settings).filter(is_input))
                 && now.partitions.iter().any(Assignment::is_moving)
         };
         let last = self.last.take().filter(holds).unwrap_or_else(|| (completed(now.clone()), now_ns));
@@ -147,18 +145,18 @@ impl Outlook {
 
 /// What has to move to get from one state of the metadata to another.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub(crate) struct Movement {
+pub struct Movement {
     /// The number of copies to make.
-    pub(crate) copies: usize,
+    pub copies: usize,
     /// The number of partitions that change their primary.
-    pub(crate) hand_overs: usize,
+    pub hand_overs: usize,
     /// The number of copies to give up.
-    pub(crate) drops: usize,
+    pub drops: usize,
 }
 
 impl Movement {
     /// What has to move to get from `now` to `then`.
-    pub(crate) fn between(now: &Metadata, then: &Metadata) -> Movement {
+    pub fn between(now: &Metadata, then: &Metadata) -> Movement {
         let mut movement = Movement::default();
         for (now, then) in now.partitions.iter().zip(&then.partitions) {
             movement.copies += then.in_sync.iter().filter(|node| !now.in_sync.contains(node)).count();

@@ -5,8 +5,8 @@
 
 use super::key::{Entry, Family, Key};
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::VecMap;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::VecMap;
 
 /// The length of a member's first probation, in s.
 const FIRST_S: u64 = 10;
@@ -15,7 +15,7 @@ const MAX_DOUBLINGS: u32 = 6;
 
 /// Why a member is on probation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// It has lost its lease again and again.
     Flapping,
     /// Its process stands still far more than those of the others.
@@ -24,13 +24,13 @@ pub(crate) enum Cause {
 
 /// A member's recent troubles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub struct Record {
     /// How often it has come back after losing its lease.
-    pub(crate) losses: u32,
+    pub losses: u32,
     /// How often it has been put on probation.
-    pub(crate) probations: u32,
+    pub probations: u32,
     /// Set while it is on probation.
-    pub(crate) cause: Option<Cause>,
+    pub cause: Option<Cause>,
 }
 
 impl Record {
@@ -40,12 +40,12 @@ impl Record {
     }
 
     /// The setting that makes this the record of `node`.
-    pub(crate) fn setting(&self, node: NodeId) -> Entry {
+    pub fn setting(&self, node: NodeId) -> Entry {
         Key::Probation(node).entry(postcard::to_stdvec(self).ok().filter(|_| *self != Record::default()))
     }
 
     /// The warning about the member with this `name`, which is on probation.
-    pub(crate) fn warning(&self, name: &str) -> String {
+    pub fn warning(&self, name: &str) -> String {
         let why = match self.cause {
             Some(Cause::Slow) => "it is far slower than the others".to_string(),
             Some(Cause::Flapping) | None => format!("it has lost its lease {} times", self.losses),
@@ -64,7 +64,7 @@ pub(crate) fn records(map: &Metadata) -> VecMap<NodeId, Record> {
 
 /// The members that are on probation. Nobody is while they would be most of the nodes that take partitions, as after
 /// the death of others.
-pub(crate) fn current(map: &Metadata) -> VecMap<NodeId, Record> {
+pub fn current(map: &Metadata) -> VecMap<NodeId, Record> {
     let mut current = records(map);
     current.retain(|node, record| record.cause.is_some() && map.members.contains_key(node));
     let takers = || map.members.keys().filter(|node| map.takes_partitions(**node));
@@ -82,7 +82,7 @@ pub fn is_on(map: &Metadata, node: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::Change;
+    use crate::metadata::Change;
 
     #[test]
     fn the_sample_is_read() {

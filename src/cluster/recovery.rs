@@ -5,19 +5,19 @@
 
 use super::key::Key;
 use super::metadata::{Assignment, Change, Metadata, NodeId};
-use crate::ordered::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::{VecMap, VecSet};
 
 /// The refusal of every request of an expelled node. It is compared, so it must stay as it is.
-pub(crate) const EXPELLED: &str = "the cluster has gone on without this node, by CLUSTER RECOVER";
+pub const EXPELLED: &str = "the cluster has gone on without this node, by CLUSTER RECOVER";
 
 /// A survivor's complete copy of a partition. A better one is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Holding {
+pub struct Holding {
     /// The epoch and the number of its last entry.
-    pub(crate) last: (u64, u64),
+    pub last: (u64, u64),
     /// The last epoch in which it is known to have counted.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
 }
 
 /// What each survivor has of each partition.
@@ -25,11 +25,11 @@ pub(crate) type Survivors = VecMap<NodeId, Vec<Option<Holding>>>;
 
 /// How many partitions a recovery has harmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Losses {
+pub struct Losses {
     /// No survivor has them, so they begin anew.
-    pub(crate) empty: usize,
+    pub empty: usize,
     /// They go on from a copy that was not in sync, in memory or in a snapshot.
-    pub(crate) stale: usize,
+    pub stale: usize,
 }
 
 fn expelled(map: &Metadata) -> VecSet<NodeId> {
@@ -37,12 +37,12 @@ fn expelled(map: &Metadata) -> VecSet<NodeId> {
 }
 
 /// Whether a recovery has gone on without `node`.
-pub(crate) fn is_expelled(map: &Metadata, node: NodeId) -> bool {
+pub fn is_expelled(map: &Metadata, node: NodeId) -> bool {
     !map.members.contains_key(&node) && expelled(map).contains(&node)
 }
 
 /// Makes `survivors` the only members. It is an error if none of them can hold data.
-pub(crate) fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losses, &'static str> {
+pub fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losses, &'static str> {
     let (staying, gone): (Vec<_>, Vec<_>) = map
         .members
         .values()

@@ -12,16 +12,16 @@
 
 use super::key::{Entry, Key};
 use super::metadata::{Change, Metadata, PARTITIONS, Setting};
-use crate::ordered::VecSet;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::VecSet;
 use std::collections::BTreeMap;
 
 /// The first byte of the setting.
 const FORMAT: u8 = 1;
 /// Maximum number of regions. It is small, as each step sends the whole table to all members.
-pub(crate) const MAX_REGIONS: usize = 1024;
+pub const MAX_REGIONS: usize = 1024;
 /// Maximum length of a region's prefix.
-pub(crate) const MAX_PREFIX_BYTES: usize = 256;
+pub const MAX_PREFIX_BYTES: usize = 256;
 
 const ALL: u16 = PARTITIONS as u16;
 /// The distance between the homes of consecutive databases. Nodes mostly serve runs of neighbouring partitions, so this
@@ -30,58 +30,58 @@ const HOME_STRIDE: u8 = 187;
 
 /// A prefix in one database whose keys lie in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Region {
-    pub(crate) db: usize,
-    pub(crate) prefix: Vec<u8>,
+pub struct Region {
+    pub db: usize,
+    pub prefix: Vec<u8>,
     home: u16,
     /// How far the move has come: a key is at the home if the partition of its slot has a lower number than this.
     moved: u16,
     /// Whether the cluster has created the region by itself, and may dissolve it.
-    pub(crate) is_automatic: bool,
+    pub is_automatic: bool,
     /// Whether it is being dissolved.
-    pub(crate) is_ending: bool,
+    pub is_ending: bool,
 }
 
 /// All regions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Regions {
+pub struct Regions {
     /// Increases with each change of the table, whether or not keys move.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// Changes with each step; 0 before the first. The lowest 16 bits count the steps. The others are random, so that a version
     /// in another cluster's files does not match by chance.
-    pub(crate) version: u64,
+    pub version: u64,
     /// Sorted by database and prefix.
     all: Vec<Region>,
     /// For each partition, the version of the last step that involved it. Empty before the first step.
     stamps: Vec<u64>,
     /// How many steps each database has had.
-    pub(crate) moves: BTreeMap<usize, u64>,
+    pub moves: BTreeMap<usize, u64>,
 }
 
 /// A change of the regions, and the partitions that it concerns.
 #[derive(Debug)]
-pub(crate) struct RegionChange {
-    pub(crate) before: Regions,
-    pub(crate) after: Regions,
-    pub(crate) db: usize,
+pub struct RegionChange {
+    pub before: Regions,
+    pub after: Regions,
+    pub db: usize,
     /// The partitions that keys may leave.
-    pub(crate) sources: VecSet<u8>,
+    pub sources: VecSet<u8>,
     /// The partitions that keys may leave or reach.
-    pub(crate) concerned: VecSet<u8>,
+    pub concerned: VecSet<u8>,
 }
 
 impl Region {
     /// A region that has no keys yet.
-    pub(crate) fn new(db: usize, prefix: &[u8], home: u8, is_automatic: bool) -> Region {
+    pub fn new(db: usize, prefix: &[u8], home: u8, is_automatic: bool) -> Region {
         Region { db, prefix: prefix.into(), home: home.into(), moved: 0, is_automatic, is_ending: false }
     }
 
     /// The complete region with the empty prefix. All nodes must agree on its home, in all versions.
-    pub(crate) fn whole(db: usize) -> Region {
+    pub fn whole(db: usize) -> Region {
         Region { moved: ALL, ..Region::new(db, b"", (db as u8).wrapping_mul(HOME_STRIDE), false) }
     }
 
-    pub(crate) fn home(&self) -> u8 {
+    pub fn home(&self) -> u8 {
         self.home as u8
     }
 
@@ -91,34 +91,34 @@ impl Region {
     }
 
     /// Whether all of its keys are at its home.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.moved == ALL
     }
 
     /// Whether it needs further steps.
-    pub(crate) fn is_moving(&self) -> bool {
+    pub fn is_moving(&self) -> bool {
         self.is_ending || !self.is_complete()
     }
 
     /// Whether some key belongs both to it and to `prefix` in database `db`.
-    pub(crate) fn overlaps(&self, db: usize, prefix: &[u8]) -> bool {
+    pub fn overlaps(&self, db: usize, prefix: &[u8]) -> bool {
         self.db == db && (self.prefix.starts_with(prefix) || prefix.starts_with(&self.prefix))
     }
 }
 
 impl Regions {
     /// The table of `map`; `None` if a later version of Shoal has written it.
-    pub(crate) fn read(map: &Metadata) -> Option<Regions> {
+    pub fn read(map: &Metadata) -> Option<Regions> {
         map.value(Key::Regions).map_or(Some(Regions::default()), decode)
     }
 
     /// The table of `map`, or an empty one if it cannot be read. A change made from that empty table is refused.
-    pub(crate) fn of(map: &Metadata) -> Regions {
+    pub fn of(map: &Metadata) -> Regions {
         Regions::read(map).unwrap_or_default()
     }
 
     /// The change of the metadata that stores this table in place of the one that it was made from.
-    pub(crate) fn change(&self) -> Change {
+    pub fn change(&self) -> Change {
         Change::Set(vec![Key::Regions.entry(self.next_value())])
     }
 
@@ -133,12 +133,12 @@ impl Regions {
         postcard::to_extend(&next, vec![FORMAT]).ok()
     }
 
-    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Region> {
+    pub fn iter(&self) -> std::slice::Iter<'_, Region> {
         self.all.iter()
     }
 
     /// The regions of database `db`.
-    pub(crate) fn of_database(&self, db: usize) -> &[Region] {
+    pub fn of_database(&self, db: usize) -> &[Region] {
         let start = self.all.partition_point(|region| region.db < db);
         &self.all[start..][..self.all[start..].partition_point(|region| region.db == db)]
     }
@@ -147,24 +147,24 @@ impl Regions {
         self.all.binary_search_by(|region| (region.db, &region.prefix[..]).cmp(&(db, prefix)))
     }
 
-    pub(crate) fn get(&self, db: usize, prefix: &[u8]) -> Option<&Region> {
+    pub fn get(&self, db: usize, prefix: &[u8]) -> Option<&Region> {
         Some(&self.all[self.position(db, prefix).ok()?])
     }
 
-    pub(crate) fn get_mut(&mut self, db: usize, prefix: &[u8]) -> Option<&mut Region> {
+    pub fn get_mut(&mut self, db: usize, prefix: &[u8]) -> Option<&mut Region> {
         let at = self.position(db, prefix).ok()?;
         Some(&mut self.all[at])
     }
 
     /// Adds `region`, unless there is one with its prefix.
-    pub(crate) fn add(&mut self, region: Region) {
+    pub fn add(&mut self, region: Region) {
         if let Err(at) = self.position(region.db, &region.prefix) {
             self.all.insert(at, region);
         }
     }
 
     /// Adds `region`, in place of any with its prefix.
-    pub(crate) fn replace(&mut self, region: Region) {
+    pub fn replace(&mut self, region: Region) {
         match self.position(region.db, &region.prefix) {
             Ok(at) => self.all[at] = region,
             Err(at) => self.all.insert(at, region),
@@ -172,25 +172,25 @@ impl Regions {
     }
 
     /// The table without the regions that have moved no key yet, as these do not affect where keys lie.
-    pub(crate) fn begun(mut self) -> Regions {
+    pub fn begun(mut self) -> Regions {
         self.all.retain(Region::has_begun);
         self
     }
 
     /// The version under which `partition` has to be filed.
-    pub(crate) fn stamp(&self, partition: u8) -> u64 {
+    pub fn stamp(&self, partition: u8) -> u64 {
         self.stamps.get(usize::from(partition)).copied().unwrap_or(0)
     }
 
     /// The region that the next step is for. One that grows comes first, as it may take in the keys of one that ends.
-    pub(crate) fn next_moving(&self, may_move: impl Fn(&Region) -> bool) -> Option<&Region> {
+    pub fn next_moving(&self, may_move: impl Fn(&Region) -> bool) -> Option<&Region> {
         self.iter()
             .filter(|region| region.is_moving() && may_move(region))
             .min_by_key(|region| region.is_ending)
     }
 
     /// The step that moves the keys of `region` for the slots of `width` partitions.
-    pub(crate) fn step(&self, region: &Region, width: u16, random: u64) -> RegionChange {
+    pub fn step(&self, region: &Region, width: u16, random: u64) -> RegionChange {
         let mut after = self.clone();
         let mut next = region.clone();
         next.moved =
@@ -218,7 +218,7 @@ impl Regions {
 
 /// The home of `key`, whose slot is in partition `by_slot`, among `all` regions of its database. The empty prefix wins over
 /// everything, as it keeps a database in one piece; then a hash tag; then the longest prefix.
-pub(crate) fn home_of(all: &[Region], key: &[u8], by_slot: u8, has_tag: impl Fn() -> bool) -> Option<u8> {
+pub fn home_of(all: &[Region], key: &[u8], by_slot: u8, has_tag: impl Fn() -> bool) -> Option<u8> {
     let has_moved = |region: &Region| u16::from(by_slot) < region.moved;
     if let Some(whole) = all.first().filter(|first| first.prefix.is_empty() && has_moved(first)) {
         return Some(whole.home());
@@ -238,7 +238,7 @@ pub(crate) fn home_of(all: &[Region], key: &[u8], by_slot: u8, has_tag: impl Fn(
 }
 
 /// How many steps have led to the table with this `version`. The count wraps.
-pub(crate) fn steps_of(version: u64) -> u16 {
+pub fn steps_of(version: u64) -> u16 {
     version as u16
 }
 
@@ -246,7 +246,7 @@ fn decode(value: &[u8]) -> Option<Regions> {
     postcard::from_bytes(value.strip_prefix(&[FORMAT])?).ok()
 }
 
-pub(crate) fn is_table(setting: &Setting) -> bool {
+pub fn is_table(setting: &Setting) -> bool {
     Key::of(setting) == Some(Key::Regions)
 }
 

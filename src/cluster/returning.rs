@@ -16,10 +16,10 @@ use super::key::{Entry, Key};
 use super::lead::{CUT_OFF_TIMEOUT_NS, LOST_TIMEOUT_NS};
 use super::logged;
 use super::metadata::{Assignment, Change, Member, Metadata, NodeId, Outcome};
-use crate::ordered::VecMap;
+use shoal_base::ordered::VecMap;
 
 /// The timeout of a wait that only the operator ends. Earlier releases take it for a very long time.
-pub(crate) const NO_TIMEOUT_S: u64 = u64::MAX;
+pub const NO_TIMEOUT_S: u64 = u64::MAX;
 
 /// What a process has of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,12 +75,7 @@ pub fn admission(map: &Metadata, member: Member, replaces: u64, has: &[Has], oth
 }
 
 /// The changes that put `node` into the in-sync set of a partition that `primary` does not serve, without a catch-up.
-pub(crate) fn count_in_sync(
-    partition: u8,
-    assignment: &Assignment,
-    primary: NodeId,
-    node: NodeId,
-) -> Vec<Change> {
+pub fn count_in_sync(partition: u8, assignment: &Assignment, primary: NodeId, node: NodeId) -> Vec<Change> {
     vec![
         Change::AddCopy { partition, epoch: assignment.epoch, node },
         Change::InSync { primary, caught_up: vec![(partition, assignment.period(), node)] },
@@ -89,14 +84,14 @@ pub(crate) fn count_in_sync(
 
 /// The change that ends the wait for the disk of `node`, at whose address runs a node that has never been a member; `None`
 /// if there is no wait. Another member at that address proves nothing, as addresses may be dealt out anew at a restart.
-pub(crate) fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
+pub fn without_disk(map: &Metadata, node: NodeId) -> Option<Change> {
     let settings = vec![Key::Disk(node).entry(Some(Vec::new())), logged::setting(node, false)];
     (!is_wiped(map, node)).then_some(Change::Set(settings))
 }
 
 /// Whether the disk of `node` is the last one that is in sync for some partition. A new node at its address does not prove it lost:
 /// the volume may not be mounted, or the node may have been started in another directory.
-pub(crate) fn has_last_disk(map: &Metadata, node: NodeId) -> bool {
+pub fn has_last_disk(map: &Metadata, node: NodeId) -> bool {
     let has_copy =
         |other: NodeId| disk_timeout_s(map, other).is_some() || map.is_up(other) && !is_wiped(map, other);
     let is_last = |in_sync: &[NodeId]| {
@@ -107,12 +102,12 @@ pub(crate) fn has_last_disk(map: &Metadata, node: NodeId) -> bool {
 }
 
 /// Whether [`without_disk`] has been applied. The setting is empty then, which earlier versions read as no disk.
-pub(crate) fn is_wiped(map: &Metadata, node: NodeId) -> bool {
+pub fn is_wiped(map: &Metadata, node: NodeId) -> bool {
     map.value(Key::Disk(node)).is_some_and(<[u8]>::is_empty)
 }
 
 /// Whether `node` is down while another member runs at its address, so that its process has certainly ended.
-pub(crate) fn has_successor(map: &Metadata, node: NodeId) -> bool {
+pub fn has_successor(map: &Metadata, node: NodeId) -> bool {
     let Some(member) = map.members.get(&node).filter(|_| !map.is_up(node)) else { return false };
     let is_there = |other: &Member| (&other.host, other.cluster_port) == (&member.host, member.cluster_port);
     map.members.values().any(|other| map.is_up(other.id) && is_there(other))
@@ -126,12 +121,12 @@ pub(crate) fn rescue(map: &Metadata, node: NodeId, heir: NodeId) -> Vec<Change> 
 }
 
 /// For how many seconds `node` wants to be waited for, if it keeps its data on disk.
-pub(crate) fn disk_timeout_s(map: &Metadata, node: NodeId) -> Option<u64> {
+pub fn disk_timeout_s(map: &Metadata, node: NodeId) -> Option<u64> {
     map.decoded(Key::Disk(node))
 }
 
 /// The setting that makes this the result of [`disk_timeout_s`].
-pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
+pub fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
     Key::Disk(node).entry(timeout_s.and_then(|timeout_s| postcard::to_stdvec(&timeout_s).ok()))
 }
 
@@ -139,7 +134,7 @@ pub(crate) fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
 ///
 /// `own_timeout_s` is that of the node that waits: the absent one may have told its own under another policy, or as an earlier release.
 /// A node that `refuses` connections may run behind a firewall. So it is given up early only if it has asked for a short wait itself.
-pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool, own_timeout_s: u64) -> u64 {
+pub fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool, own_timeout_s: u64) -> u64 {
     let in_ns = |timeout_s: u64| timeout_s.max(own_timeout_s).saturating_mul(1_000_000_000);
     match disk_timeout_s(map, node).map(in_ns) {
         None if is_wiped(map, node) => 0,
@@ -150,7 +145,7 @@ pub(crate) fn patience_for_ns(map: &Metadata, node: NodeId, refuses: bool, own_t
 }
 
 /// Says for how long a wait goes on that has `left_ns` of [`patience_for_ns`] left.
-pub(crate) fn describe_wait(left_ns: u64) -> String {
+pub fn describe_wait(left_ns: u64) -> String {
     // No directive allows a timeout that is nearly as long.
     if left_ns > u64::MAX / 2 {
         "without a time limit".into()
@@ -162,7 +157,7 @@ pub(crate) fn describe_wait(left_ns: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::{PARTITIONS, Standing};
+    use crate::metadata::{PARTITIONS, Standing};
 
     fn member(id: NodeId, incarnation: u64) -> Member {
         Member {

@@ -6,30 +6,28 @@ use super::key::{Entry, Family, Key};
 use super::metadata::{Agreed, Setting};
 
 impl Setting {
-    pub(crate) fn is_of_search(&self) -> bool {
+    pub fn is_of_search(&self) -> bool {
         Family::Search.contains(self)
     }
 }
 
-impl Agreed {
-    /// Skips the indexes and aliases, of which there may be thousands, without looking at them.
-    pub(crate) fn besides_search(&self) -> impl Iterator<Item = (&Setting, &Option<Vec<u8>>)> {
-        let skipped = Family::Search.names();
-        self.range(..skipped.start).chain(self.range(skipped.end..))
-    }
+/// Skips the indexes and aliases, of which there may be thousands, without looking at them.
+pub fn besides_search(settings: &Agreed) -> impl Iterator<Item = (&Setting, &Option<Vec<u8>>)> {
+    let skipped = Family::Search.names();
+    settings.range(..skipped.start).chain(settings.range(skipped.end..))
 }
 
-pub(crate) fn is_revision(setting: &Setting) -> bool {
+pub fn is_revision(setting: &Setting) -> bool {
     Key::of(setting) == Some(Key::SearchRevision)
 }
 
-pub(crate) fn revision(settings: &Agreed) -> u64 {
+pub fn revision(settings: &Agreed) -> u64 {
     let value = Key::SearchRevision.value_in(settings).and_then(<[u8]>::first_chunk);
     value.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// The part of a change that makes it follow this `revision`.
-pub(crate) fn after(revision: u64) -> Entry {
+pub fn after(revision: u64) -> Entry {
     Key::SearchRevision.entry(Some((revision + 1).to_le_bytes().into()))
 }
 

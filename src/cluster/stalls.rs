@@ -3,8 +3,8 @@
 //! The node measures that itself, by how late a timer fires on the thread that renews its leases. Round trips would also
 //! count the distance to the node, and pauses of whoever measures them. Busy workers do not hold up that thread.
 
-use crate::ordered::ColdSort;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::ColdSort;
 use std::collections::VecDeque;
 
 /// Waits are averaged over periods of at least this length, in ns. One long stall falls into a single period.
@@ -12,20 +12,20 @@ const PERIOD_NS: u64 = 1_000_000_000;
 /// How many periods are remembered.
 const PERIODS: usize = 16;
 /// Shorter waits never make a node count as slow.
-pub(crate) const SLOW_MS: u32 = 20;
+pub const SLOW_MS: u32 = 20;
 
 /// How long a request that arrived at a random moment had to wait, in ms, in the worst of the recent periods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stalls {
+pub struct Stalls {
     /// In the fourth worst period. A node is judged by this, so that it takes more than a few stalls.
     pub(crate) lasting_ms: u32,
     /// In the second worst. Other nodes are compared with this: trouble that hits all nodes shows here first and longest.
-    pub(crate) peak_ms: u32,
+    pub peak_ms: u32,
 }
 
 /// Works out a node's [`Stalls`].
 #[derive(Default)]
-pub(crate) struct StallMeter {
+pub struct StallMeter {
     /// The mean wait in each period, the latest last.
     waits_ms: VecDeque<u32>,
     /// How long the present period has lasted, and the integral of the wait over that time in ns².
@@ -36,7 +36,7 @@ pub(crate) struct StallMeter {
 
 impl StallMeter {
     /// Records that a timer which was set to a random `delay_ns` has fired `late_ns` after its time.
-    pub(crate) fn note(&mut self, delay_ns: u64, late_ns: u64) {
+    pub fn note(&mut self, delay_ns: u64, late_ns: u64) {
         // The timer stands for the requests during its delay. Those that came while it was late waited half as long.
         self.waited += u128::from(late_ns) * u128::from(delay_ns + late_ns / 2);
         self.passed_ns += delay_ns + late_ns;
@@ -54,7 +54,7 @@ impl StallMeter {
         self.stalls = Stalls { lasting_ms: worst(4), peak_ms: worst(2) };
     }
 
-    pub(crate) fn stalls(&self) -> Stalls {
+    pub fn stalls(&self) -> Stalls {
         self.stalls
     }
 }

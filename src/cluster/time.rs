@@ -16,8 +16,8 @@
 //! Sending the time with the leases would take fewer messages, but would tie it to a leader, which may be new or missing.
 
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::{ColdSort, VecMap};
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::{ColdSort, VecMap};
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +32,7 @@ const ROUND_INTERVAL_NS: u64 = 950_000_000;
 const DISPUTE_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// Whether a clock that is so far ahead of the cluster's time is wrong.
-pub(crate) fn is_wrong(offset_ms: i64) -> bool {
+pub fn is_wrong(offset_ms: i64) -> bool {
     offset_ms.unsigned_abs() > WRONG_MS
 }
 
@@ -127,12 +127,12 @@ impl Timekeeper {
     }
 
     /// Whether this process has no time because the clocks that it knows disagree.
-    pub(crate) fn is_disputed(&self) -> bool {
+    pub fn is_disputed(&self) -> bool {
         self.base.is_none() && self.disputed_ns.is_some()
     }
 
     /// How far the clock of each running member is ahead of the cluster's time.
-    pub(crate) fn offsets_ms(&self) -> &VecMap<NodeId, i64> {
+    pub fn offsets_ms(&self) -> &VecMap<NodeId, i64> {
         &self.offsets_ms
     }
 
@@ -191,7 +191,7 @@ impl Timekeeper {
     }
 
     /// Gives a new process its time.
-    pub(crate) fn start_at(&mut self, base: i64, own: i64) {
+    pub fn start_at(&mut self, base: i64, own: i64) {
         self.base = Some(own_if_near(base, own));
         // The first answers may have waited for a handshake, so another round follows at once.
         self.last = None;
@@ -245,7 +245,7 @@ impl Timekeeper {
 }
 
 /// The base of a node that runs no rounds yet, and has been told that the time is `time_ns`. Its base `so_far` stays if it fits.
-pub(crate) fn borrowed_base(so_far: i64, time_ns: i64, asked_ns: u64, now_ns: u64) -> i64 {
+pub fn borrowed_base(so_far: i64, time_ns: i64, asked_ns: u64, now_ns: u64) -> i64 {
     Span::of(time_ns, asked_ns, now_ns).nearest(so_far)
 }
 

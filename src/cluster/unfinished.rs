@@ -17,36 +17,36 @@ const RECENT_MS: i64 = 60_000;
 
 /// A change that has begun. A cluster has at most one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Unfinished {
+pub struct Unfinished {
     /// Identifies the task that carries it out.
-    pub(crate) task: u64,
+    pub task: u64,
     /// The node and the process of that task.
-    pub(crate) node: NodeId,
-    pub(crate) incarnation: u64,
+    pub node: NodeId,
+    pub incarnation: u64,
     /// The words of the request. Empty if no other node may run it, so that the change can only be undone.
-    pub(crate) request: Vec<Vec<u8>>,
+    pub request: Vec<Vec<u8>>,
     /// The databases whose keys it has had gathered in a region.
-    pub(crate) gathered: Vec<usize>,
+    pub gathered: Vec<usize>,
 }
 
 impl Unfinished {
     /// The record in `map`.
-    pub(crate) fn of(map: &Metadata) -> Option<Unfinished> {
+    pub fn of(map: &Metadata) -> Option<Unfinished> {
         map.decoded(Key::Unfinished)
     }
 
     /// Whether the process that carries it out is down, or has been replaced.
-    pub(crate) fn has_lost_its_node(&self, map: &Metadata) -> bool {
+    pub fn has_lost_its_node(&self, map: &Metadata) -> bool {
         !map.runs(self.node, self.incarnation)
     }
 
     /// The settings that store the record and `table`.
-    pub(crate) fn stored_with(&self, table: &Regions) -> Settings {
+    pub fn stored_with(&self, table: &Regions) -> Settings {
         vec![table.entry_by(self.task), Key::Unfinished.entry(postcard::to_stdvec(self).ok())]
     }
 
     /// The settings that remove the record, and dissolve in `table` the regions of the gathered databases.
-    pub(crate) fn ended_with(&self, mut table: Regions) -> Settings {
+    pub fn ended_with(&self, mut table: Regions) -> Settings {
         for db in &self.gathered {
             if let Some(region) = table.get_mut(*db, b"") {
                 region.is_ending = true;
@@ -59,14 +59,14 @@ impl Unfinished {
 /// When a node has last seen a change under way. A stored record may date from when members ran 0.2.0, which ignores it. They
 /// may have dropped a cache and defined it again since, and nothing in the metadata would show that.
 #[derive(Default)]
-pub(crate) struct Sighting {
+pub struct Sighting {
     /// The task, and the Unix time in ms.
     last: Option<(u64, i64)>,
 }
 
 impl Sighting {
     /// Takes note of the `record` of an up-to-date `map`.
-    pub(crate) fn note(&mut self, record: &Unfinished, map: &Metadata, now_ms: i64) {
+    pub fn note(&mut self, record: &Unfinished, map: &Metadata, now_ms: i64) {
         // Gateways are in no map, and no record of 0.2.0 names one.
         if !record.has_lost_its_node(map) || is_gateway(record.node) {
             self.last = Some((record.task, now_ms));
@@ -74,7 +74,7 @@ impl Sighting {
     }
 
     /// Whether the change in `record` was under way a short time ago.
-    pub(crate) fn is_recent(&self, record: &Unfinished, now_ms: i64) -> bool {
+    pub fn is_recent(&self, record: &Unfinished, now_ms: i64) -> bool {
         self.last.is_some_and(|(task, seen_ms)| task == record.task && now_ms - seen_ms < RECENT_MS)
     }
 }
@@ -82,9 +82,9 @@ impl Sighting {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::tests::member;
-    use crate::cluster::metadata::{Change, Outcome};
-    use crate::cluster::regions::Region;
+    use crate::metadata::samples::member;
+    use crate::metadata::{Change, Outcome};
+    use crate::regions::Region;
 
     fn by(task: u64) -> Unfinished {
         Unfinished {

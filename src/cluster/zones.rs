@@ -4,11 +4,11 @@
 
 use super::hint_holders;
 use super::metadata::{Metadata, NodeId};
-use crate::ordered::VecSet;
+use shoal_base::ordered::VecSet;
 
 /// A zone that the cluster cannot lose without harm.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Risk {
+pub struct Risk {
     pub(crate) zone: String,
     /// Whether the running voters outside it are no majority.
     pub(crate) stops: bool,
@@ -64,13 +64,13 @@ pub(super) fn spread(
 }
 
 /// The zones that have running members.
-pub(crate) fn all(map: &Metadata) -> VecSet<&str> {
+pub fn all(map: &Metadata) -> VecSet<&str> {
     let running = map.members.values().filter(|member| map.is_up(member.id));
     running.map(|member| &*member.zone).filter(|zone| !zone.is_empty()).collect()
 }
 
 /// The zones whose loss would stop a cluster with these `voters`, or lose data.
-pub(crate) fn risks(map: &Metadata, voters: &VecSet<NodeId>) -> Vec<Risk> {
+pub fn risks(map: &Metadata, voters: &VecSet<NodeId>) -> Vec<Risk> {
     let risk = |zone: &str| {
         let survives = |node: &&NodeId| map.is_up(**node) && of(map, **node) != zone;
         let is_lost = |copies: &[NodeId]| {
@@ -92,12 +92,12 @@ pub(crate) fn risks(map: &Metadata, voters: &VecSet<NodeId>) -> Vec<Risk> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::capacity::Capacity;
-    use crate::cluster::lead::choose_voters;
-    use crate::cluster::metadata::tests::{admit, member};
-    use crate::cluster::metadata::{Change, Member};
-    use crate::cluster::plan::{completed, plan};
-    use crate::ordered::VecSet;
+    use crate::capacity::Capacity;
+    use crate::lead::choose_voters;
+    use crate::metadata::samples::{admit, member};
+    use crate::metadata::{Change, Member};
+    use crate::plan::{completed, plan};
+    use shoal_base::ordered::VecSet;
 
     /// A cluster that has come to rest after each of its members has joined, and its voters. A zone is a letter.
     fn grown(zones: &str, copies: usize, max_bytes: Option<u64>) -> (Metadata, VecSet<NodeId>) {

@@ -2,21 +2,22 @@
 //!
 //! Libraries are kept as source text, so that this node's snapshots and logs have those of its cluster and its earlier files.
 
-pub(crate) mod eval;
-pub(crate) mod host;
+pub mod eval;
+pub mod host;
 #[path = "absent/library.rs"]
-pub(crate) mod library;
-pub(crate) mod shebang;
+pub mod library;
+pub mod shebang;
 #[path = "absent/stateful.rs"]
-pub(crate) mod stateful;
+pub mod stateful;
 mod version;
 
-pub(crate) use host::Argument;
-pub(crate) use host::{Failure, Style};
+pub use host::Argument;
+pub(crate) use host::Failure;
+pub use host::Style;
 pub use host::{Host, Verdict};
-pub(crate) use version::{REDIS_VERSION, VALKEY_VERSION};
+pub use version::{REDIS_VERSION, VALKEY_VERSION};
 
-use crate::config::optional::NO_LUA;
+use shoal_base::config::optional::NO_LUA;
 use shoal_protocol::resp::{Args, Output};
 use std::convert::Infallible;
 
@@ -25,7 +26,7 @@ pub(crate) struct Compiled(Infallible);
 
 /// Stands in for a virtual machine.
 #[derive(Default)]
-pub(crate) struct Vm(());
+pub struct Vm(());
 
 impl Vm {
     fn for_scripts() -> Vm {
@@ -44,7 +45,7 @@ impl Vm {
         match function.0 {}
     }
 
-    pub(crate) fn call(
+    pub fn call(
         &self,
         _: &mut dyn Host,
         function: &Compiled,
@@ -56,7 +57,7 @@ impl Vm {
         match function.0 {}
     }
 
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         0
     }
 }

@@ -182,7 +182,7 @@ unsafe fn read_args(state: *mut ffi::lua_State, args: &mut OwnedArgs) -> bool {
 /// Appends a number as commands receive it: with as few digits as identify it, unlike in Lua's own texts.
 pub(super) fn write_number(number: f64, out: &mut Vec<u8>) {
     // Adding zero removes the sign of a negative zero.
-    crate::text::number::format_f64(number + 0.0, out);
+    shoal_base::text::number::format_f64(number + 0.0, out);
 }
 
 /// The string at index `at` of the stack.
@@ -259,7 +259,7 @@ unsafe fn push_reply(state: *mut ffi::lua_State, bytes: &mut &[u8]) {
             return ffi::lua_pushnil(state);
         }
         let (kind, line) = take_line(bytes);
-        let number = || crate::text::number::parse_i64(line).unwrap_or(0);
+        let number = || shoal_base::text::number::parse_i64(line).unwrap_or(0);
         match kind {
             b':' => ffi::lua_pushnumber(state, number() as f64),
             b'$' | b'*' if number() < 0 => ffi::lua_pushboolean(state, 0),
@@ -278,7 +278,7 @@ unsafe fn push_reply(state: *mut ffi::lua_State, bytes: &mut &[u8]) {
             }
             b'#' => ffi::lua_pushboolean(state, (line == b"t").into()),
             b',' => push_named(state, b"double", || {
-                ffi::lua_pushnumber(state, crate::text::number::parse_f64(line).unwrap_or(f64::NAN));
+                ffi::lua_pushnumber(state, shoal_base::text::number::parse_f64(line).unwrap_or(f64::NAN));
             }),
             b'(' => push_named(state, b"big_number", || push_string(state, line)),
             b'=' => push_named(state, b"verbatim_string", || {

@@ -3,8 +3,8 @@
 use super::convert::{text, to_number, type_name};
 use super::shim::define;
 use super::stack::{Outcome, Plain, Stack, bad_argument, define_plain};
-use crate::text::number::format_general;
 use mlua::{Lua, Result, Table, Value};
+use shoal_base::text::number::format_general;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 

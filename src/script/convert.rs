@@ -200,7 +200,7 @@ pub fn text(value: &Value) -> Option<Vec<u8>> {
         return Some(text.as_bytes().to_vec());
     }
     let mut out = Vec::new();
-    crate::text::number::format_general(number(value)?, 14, &mut out);
+    shoal_base::text::number::format_general(number(value)?, 14, &mut out);
     Some(out)
 }
 

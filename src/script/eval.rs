@@ -6,28 +6,28 @@
 
 use super::shebang::{ScriptFlags, script_flags};
 use super::{Argument, Compiled, Vm};
-use crate::text::number::hex_digits;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+use shoal_base::text::number::hex_digits;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum number of scripts kept that were loaded only by EVAL.
 const KEPT: usize = 500;
 /// A SHA1 digest in lower-case hexadecimal digits.
-pub(crate) type Digest = [u8; 40];
+pub type Digest = [u8; 40];
 
 /// A compiled script.
 pub struct Script {
     /// The flags declared by the script.
-    pub(crate) flags: ScriptFlags,
+    pub flags: ScriptFlags,
     function: Compiled,
     source: Arc<Source>,
     is_copy: bool,
 }
 
 /// What a script shares with its copies.
-pub(crate) struct Source {
+pub struct Source {
     /// Its digest.
     name: String,
     text: Box<[u8]>,
@@ -43,7 +43,7 @@ pub(crate) struct Source {
 impl Source {
     /// Notes a use; false if the script is gone. Most uses write nothing, as all workers would wait for that.
     #[inline]
-    pub(crate) fn note_use(&self) -> bool {
+    pub fn note_use(&self) -> bool {
         if !self.is_loaded.load(Relaxed) && self.used.load(Relaxed) != self.uses.load(Relaxed) {
             self.used.store(self.uses.fetch_add(1, Relaxed) + 1, Relaxed);
         }
@@ -51,25 +51,25 @@ impl Source {
     }
 
     /// The flags that the script declares.
-    pub(crate) fn flags(&self) -> ScriptFlags {
+    pub fn flags(&self) -> ScriptFlags {
         script_flags(&self.text).expect("the script has been compiled").0
     }
 
     /// The answer of [`Scripts::is_confined`], if that has been asked.
-    pub(crate) fn is_confined(&self) -> Option<bool> {
+    pub fn is_confined(&self) -> Option<bool> {
         self.is_confined.get().copied()
     }
 }
 
 /// Scripts and the virtual machine that runs them.
-pub(crate) struct Scripts {
+pub struct Scripts {
     vm: Vm,
     scripts: HashMap<Digest, Script>,
     uses: Arc<AtomicU64>,
     /// The number of copies at which those of dropped scripts are removed.
     sweep_at: usize,
     /// Number of scripts dropped to make room that the statistics do not include yet.
-    pub(crate) evicted: u64,
+    pub evicted: u64,
 }
 
 impl Default for Scripts {
@@ -82,7 +82,7 @@ impl Default for Scripts {
 impl Scripts {
     /// Compiles and stores `source` and returns its digest. With `load`, the script is kept for good. An
     /// error is a compilation error.
-    pub(crate) fn add(&mut self, source: &[u8], load: bool) -> Result<Digest, String> {
+    pub fn add(&mut self, source: &[u8], load: bool) -> Result<Digest, String> {
         let digest = digest(source);
         if let Some(script) = self.scripts.get(&digest) {
             script.source.is_loaded.fetch_or(load, Relaxed);
@@ -112,13 +112,13 @@ impl Scripts {
     }
 
     /// Finds a script by its digest, ignoring case, and notes that it is used.
-    pub(crate) fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
+    pub fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
         let key = parse_digest(digest)?;
         Some((key, self.scripts.get(&key).filter(|script| script.source.note_use())?))
     }
 
     /// Whether the script with `digest` calls only commands that `use_declared_keys`. The first answer is kept.
-    pub(crate) fn is_confined(&self, digest: &[u8], use_declared_keys: &dyn Fn(&[Argument]) -> bool) -> bool {
+    pub fn is_confined(&self, digest: &[u8], use_declared_keys: &dyn Fn(&[Argument]) -> bool) -> bool {
         self.find(digest).is_some_and(|(_, script)| {
             *script.source.is_confined.get_or_init(|| self.vm.calls_only(&script.function, use_declared_keys))
         })
@@ -126,7 +126,7 @@ impl Scripts {
 
     /// The copy of the script with `digest`, and its machine. If there is none, it is compiled from the `original`.
     #[inline]
-    pub(crate) fn copy<E>(
+    pub fn copy<E>(
         &mut self,
         digest: Digest,
         original: impl FnOnce() -> Result<Arc<Source>, E>,
@@ -144,17 +144,17 @@ impl Scripts {
     }
 
     /// The virtual machine.
-    pub(crate) fn vm(&self) -> &Vm {
+    pub fn vm(&self) -> &Vm {
         &self.vm
     }
 
     /// Number of scripts.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.scripts.len()
     }
 
     /// Total size of the sources in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.scripts.values().map(|script| script.source().len() + size_of::<Script>()).sum()
     }
 }
@@ -170,22 +170,22 @@ impl Script {
     }
 
     /// The compiled function.
-    pub(crate) fn function(&self) -> &Compiled {
+    pub fn function(&self) -> &Compiled {
         &self.function
     }
 
     /// The source code.
-    pub(crate) fn source(&self) -> &[u8] {
+    pub fn source(&self) -> &[u8] {
         &self.source.text
     }
 
     /// Its digest.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.source.name
     }
 
     /// What a copy is made from.
-    pub(crate) fn original(&self) -> Arc<Source> {
+    pub fn original(&self) -> Arc<Source> {
         Arc::clone(&self.source)
     }
 }
@@ -200,14 +200,14 @@ impl Drop for Script {
 
 /// A digest as a client gives it, in any case.
 #[inline]
-pub(crate) fn parse_digest(text: &[u8]) -> Option<Digest> {
+pub fn parse_digest(text: &[u8]) -> Option<Digest> {
     let mut digest: Digest = text.try_into().ok()?;
     digest.make_ascii_lowercase();
     Some(digest)
 }
 
 /// The SHA1 digest of `source`.
-pub(crate) fn digest(source: &[u8]) -> Digest {
+pub fn digest(source: &[u8]) -> Digest {
     use sha1::Digest as _;
     let bytes = sha1::Sha1::digest(source);
     let mut digits = [0; 40];

@@ -11,7 +11,7 @@ use std::ptr::NonNull;
 
 /// What a script's bytecode shows of an argument of a command that it calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Argument<'a> {
+pub enum Argument<'a> {
     /// It is an element of `KEYS`.
     Key,
     /// It is this constant.
@@ -22,7 +22,7 @@ pub(crate) enum Argument<'a> {
 
 /// How a function receives its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Style {
+pub enum Style {
     /// In the global variables KEYS and ARGV.
     Script,
     /// As function arguments.
@@ -31,11 +31,11 @@ pub(crate) enum Style {
 
 /// An error that ended a run.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub struct Failure {
     /// The error message for the client.
-    pub(crate) text: Vec<u8>,
+    pub text: Vec<u8>,
     /// Whether the error has already been counted.
-    pub(crate) counted: bool,
+    pub counted: bool,
 }
 
 /// How to continue after a time check.

@@ -15,31 +15,31 @@ use std::sync::Arc;
 const BAD_NAME: &str = "Function names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
 /// A function of a library.
-pub(crate) struct Function {
+pub struct Function {
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// The description given by the library.
-    pub(crate) description: Option<Vec<u8>>,
+    pub description: Option<Vec<u8>>,
     /// The flags declared by the function.
-    pub(crate) flags: ScriptFlags,
+    pub flags: ScriptFlags,
     function: RegistryKey,
 }
 
 impl Function {
     /// The compiled function.
-    pub(crate) fn function(&self) -> &RegistryKey {
+    pub fn function(&self) -> &RegistryKey {
         &self.function
     }
 }
 
 /// A library.
-pub(crate) struct Library {
+pub struct Library {
     /// The source code.
-    pub(crate) code: Box<[u8]>,
+    pub code: Box<[u8]>,
     /// The functions by name in lower case, because calls ignore case.
-    pub(crate) functions: BTreeMap<String, Function>,
+    pub functions: BTreeMap<String, Function>,
     /// The copy that runs, if a call of its functions may leave something for later ones.
-    pub(crate) stateful: Option<Arc<Stateful>>,
+    pub stateful: Option<Arc<Stateful>>,
 }
 
 /// The functions registered by a library that is being loaded, by name in lower case.
@@ -47,7 +47,7 @@ pub(crate) struct Library {
 struct Loading(BTreeMap<String, Function>);
 
 /// All libraries and the virtual machine that runs them.
-pub(crate) struct Libraries {
+pub struct Libraries {
     vm: Vm,
     /// The libraries by name.
     all: BTreeMap<String, Library>,
@@ -68,12 +68,7 @@ impl Default for Libraries {
 impl Libraries {
     /// Loads a library and returns its name. An existing library with that name is replaced or causes an
     /// error. Error messages are those for the client.
-    pub(crate) fn load(
-        &mut self,
-        host: &mut dyn Host,
-        source: &[u8],
-        replace: bool,
-    ) -> Result<String, String> {
+    pub fn load(&mut self, host: &mut dyn Host, source: &[u8], replace: bool) -> Result<String, String> {
         let (name, start) = library_name(source)?;
         if !replace && self.all.contains_key(&name) {
             return Err(format!("ERR Library '{name}' already exists"));
@@ -107,30 +102,30 @@ impl Libraries {
     }
 
     /// Removes a library; returns whether it existed.
-    pub(crate) fn remove(&mut self, name: &str) -> bool {
+    pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.all.remove(name) else { return false };
         library.functions.keys().for_each(|function| _ = self.owners.remove(function));
         true
     }
 
     /// All libraries by name.
-    pub(crate) fn all(&self) -> &BTreeMap<String, Library> {
+    pub fn all(&self) -> &BTreeMap<String, Library> {
         &self.all
     }
 
     /// Finds a function by name in all libraries, ignoring case.
-    pub(crate) fn find(&self, name: &str) -> Option<&Function> {
+    pub fn find(&self, name: &str) -> Option<&Function> {
         let name = lower_case(name);
         self.all.get(self.owners.get(&*name)?)?.functions.get(&*name)
     }
 
     /// The library with the function `name`.
-    pub(crate) fn library_of(&self, name: &str) -> Option<&Library> {
+    pub fn library_of(&self, name: &str) -> Option<&Library> {
         self.all.get(self.owners.get(&*lower_case(name))?)
     }
 
     /// Lets the libraries that were among the `earlier` ones, with the same code, keep their state.
-    pub(crate) fn inherit(&mut self, earlier: &Libraries) {
+    pub fn inherit(&mut self, earlier: &Libraries) {
         for (name, library) in &mut self.all {
             if let Some(same) = earlier.all.get(name).filter(|earlier| earlier.code == library.code) {
                 library.stateful.clone_from(&same.stateful);
@@ -149,17 +144,17 @@ impl Libraries {
     }
 
     /// The virtual machine.
-    pub(crate) fn vm(&self) -> &Vm {
+    pub fn vm(&self) -> &Vm {
         &self.vm
     }
 
     /// Number of functions.
-    pub(crate) fn functions(&self) -> usize {
+    pub fn functions(&self) -> usize {
         self.owners.len()
     }
 
     /// Total size of sources and descriptions in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.all.values().map(|library| library.code.len() + size_of::<Library>()).sum()
     }
 }

@@ -13,9 +13,9 @@
 use super::call::Scratch;
 use super::host::{self, Verdict};
 use super::recycled::Recycled;
-use crate::memory::{self, Aside, For, Growth};
-use crate::process::uptime_ns;
 use mlua::{Lua, Result, ffi};
+use shoal_base::memory::{self, Aside, For, Growth};
+use shoal_base::process::uptime_ns;
 use std::alloc::Layout;
 use std::any::Any;
 use std::cell::{Cell, UnsafeCell};

@@ -15,29 +15,30 @@ mod calls;
 mod cjson;
 mod cmsgpack;
 mod convert;
-pub(crate) mod eval;
+pub mod eval;
 mod frame;
 mod host;
 mod intern;
-pub(crate) mod library;
+pub mod library;
 mod meter;
 mod number;
 mod pattern;
 mod recycled;
 mod run;
-pub(crate) mod shebang;
+pub mod shebang;
 mod shim;
 mod stack;
-pub(crate) mod stateful;
+pub mod stateful;
 mod stateless;
 mod strings;
 mod structs;
 mod version;
 
-pub(crate) use host::Argument;
-pub(crate) use host::{Failure, Style};
+pub use host::Argument;
+pub(crate) use host::Failure;
+pub use host::Style;
 pub use host::{Host, Verdict};
-pub(crate) use version::{REDIS_VERSION, VALKEY_VERSION};
+pub use version::{REDIS_VERSION, VALKEY_VERSION};
 
 use meter::Stop;
 use mlua::{Function, Lua, LuaOptions, MultiValue, RegistryKey, Result, StdLib, Table, Value};
@@ -50,10 +51,10 @@ use std::sync::Arc;
 const PRELUDE: &str = "=prelude";
 
 /// A compiled function that a machine keeps.
-pub(crate) type Compiled = RegistryKey;
+pub type Compiled = RegistryKey;
 
 /// A virtual machine.
-pub(crate) struct Vm {
+pub struct Vm {
     lua: Lua,
     runner: Runner,
     /// Restricts the visible functions to those that a library may use while it is loaded, or removes the
@@ -127,7 +128,7 @@ impl Vm {
     ///
     /// A script finds its `keys` and `args` in global variables; a library function receives them as
     /// arguments.
-    pub(crate) fn call(
+    pub fn call(
         &self,
         host: &mut dyn Host,
         function: &RegistryKey,
@@ -172,7 +173,7 @@ impl Vm {
     }
 
     /// Memory used by the virtual machine in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.lua.used_memory()
     }
 }

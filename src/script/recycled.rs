@@ -67,7 +67,7 @@ impl Recycled {
                 unsafe {
                     std::alloc::dealloc(block, Layout::from_size_align_unchecked(size, ffi::SYS_MIN_ALIGN))
                 };
-                freed += crate::memory::taken(size);
+                freed += shoal_base::memory::taken(size);
             }
         }
         debug_assert_eq!(self.bytes.get(), 0, "a list of kept blocks was cut short");

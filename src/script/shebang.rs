@@ -1,27 +1,27 @@
 //! The first line of a script or library: `#!lua name=<library> flags=<flag>,...`.
 
-use crate::text;
+use shoal_base::text;
 
 /// The flags declared by a script or function.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct ScriptFlags {
+pub struct ScriptFlags {
     /// There is no shebang line, so the rules from before the introduction of flags apply.
-    pub(crate) compatible: bool,
+    pub compatible: bool,
     /// The script does not write.
-    pub(crate) no_writes: bool,
+    pub no_writes: bool,
     /// The script may run when the memory limit is reached.
-    pub(crate) allow_oom: bool,
+    pub allow_oom: bool,
     /// The script may run on a node with outdated data.
-    pub(crate) allow_stale: bool,
+    pub allow_stale: bool,
     /// The script must not run in a cluster.
-    pub(crate) no_cluster: bool,
+    pub no_cluster: bool,
     /// The script may use keys of several slots.
-    pub(crate) allow_cross_slot: bool,
+    pub allow_cross_slot: bool,
 }
 
 impl ScriptFlags {
     /// The names of the flags, as in FUNCTION LIST.
-    pub(crate) fn names(self) -> impl Iterator<Item = &'static str> {
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.no_writes, "no-writes"),
             (self.allow_oom, "allow-oom"),
@@ -48,7 +48,7 @@ impl ScriptFlags {
 }
 
 /// The flags of a script and the offset of its code, which is the end of the first line if that is a shebang.
-pub(crate) fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String> {
+pub fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String> {
     if !source.starts_with(b"#!") {
         return Ok((ScriptFlags { compatible: true, ..ScriptFlags::default() }, 0));
     }
@@ -80,7 +80,7 @@ pub(crate) fn script_flags(source: &[u8]) -> Result<(ScriptFlags, usize), String
 }
 
 /// The name of a library and the offset of its code.
-pub(crate) fn library_name(source: &[u8]) -> Result<(String, usize), String> {
+pub fn library_name(source: &[u8]) -> Result<(String, usize), String> {
     if !source.starts_with(b"#!") {
         return Err("ERR Missing library metadata".to_string());
     }

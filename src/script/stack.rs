@@ -107,7 +107,7 @@ impl Stack {
     /// A copy of [`Stack::text`], to read while values are pushed.
     pub(crate) fn copy_text(&self, at: c_int, function: &str) -> Outcome<Vec<u8>> {
         let text = self.text(at, function)?;
-        Ok(crate::memory::aside(|| text.to_vec()))
+        Ok(shoal_base::memory::aside(|| text.to_vec()))
     }
 
     /// The message for an argument of the wrong type.
@@ -144,7 +144,7 @@ impl Stack {
         if buffer.capacity() - buffer.len() < more + SPARE {
             let capacity = (buffer.len() + more + 2 * SPARE).max(buffer.capacity() * 3 / 2);
             self.step(capacity + buffer.len() + more)?;
-            crate::memory::aside(|| buffer.reserve_exact(capacity - buffer.len()));
+            shoal_base::memory::aside(|| buffer.reserve_exact(capacity - buffer.len()));
         }
         Ok(())
     }

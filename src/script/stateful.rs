@@ -21,7 +21,7 @@ const CHECKPOINT: &str = "checkpoint";
 
 /// The copy of a library that runs.
 #[derive(Default)]
-pub(crate) struct Stateful {
+pub struct Stateful {
     is_lent: AtomicBool,
     /// `None` until the first call.
     machine: Mutex<Option<Libraries>>,
@@ -29,7 +29,7 @@ pub(crate) struct Stateful {
 
 impl Stateful {
     /// Its machine, for the request that has borrowed it.
-    pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Libraries>> {
+    pub fn machine(&self) -> MutexGuard<'_, Option<Libraries>> {
         debug_assert!(self.is_lent.load(Ordering::Relaxed));
         self.machine.lock()
     }
@@ -54,20 +54,20 @@ impl Drop for Loan {
 
 /// The libraries that a request has borrowed. When this is dropped they are returned, with the state that was saved.
 #[derive(Default)]
-pub(crate) struct Loans(Vec<Loan>);
+pub struct Loans(Vec<Loan>);
 
 impl Loans {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Whether `library` is among them.
-    pub(crate) fn contains(&self, library: &Arc<Stateful>) -> bool {
+    pub fn contains(&self, library: &Arc<Stateful>) -> bool {
         self.0.iter().any(|loan| Arc::ptr_eq(&loan.library, library))
     }
 
     /// Borrows `library`; false if another request has it.
-    pub(crate) fn borrow(&mut self, library: &Arc<Stateful>) -> bool {
+    pub fn borrow(&mut self, library: &Arc<Stateful>) -> bool {
         let is_free = !library.is_lent.swap(true, Ordering::Acquire);
         if is_free {
             self.0.push(Loan { library: Arc::clone(library), restore: None });
@@ -76,7 +76,7 @@ impl Loans {
     }
 
     /// Saves the state of the library that was borrowed last; false if some of it cannot be restored.
-    pub(crate) fn save_last(&mut self) -> bool {
+    pub fn save_last(&mut self) -> bool {
         let Some(Loan { library, restore }) = self.0.last_mut() else { return true };
         let Some(saved) = library.machine().as_ref().map(Libraries::checkpoint) else { return true };
         saved.is_ok_and(|(function, is_complete)| {
@@ -86,7 +86,7 @@ impl Loans {
     }
 
     /// Returns the libraries with the state that the request has left in them.
-    pub(crate) fn keep(&mut self) {
+    pub fn keep(&mut self) {
         self.0.drain(..).for_each(|mut loan| loan.restore = None);
     }
 }

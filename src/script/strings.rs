@@ -36,7 +36,7 @@ unsafe extern "C-unwind" fn rep(state: State) -> c_int {
         let scratch = &mut *meter.scratch.get();
         let bytes = &mut scratch.bytes;
         bytes.clear();
-        crate::memory::aside(|| bytes.reserve_exact(len));
+        shoal_base::memory::aside(|| bytes.reserve_exact(len));
         bytes.extend_from_slice(&text[..text.len().min(len)]);
         while bytes.len() < len {
             bytes.extend_from_within(..bytes.len().min(len - bytes.len()));

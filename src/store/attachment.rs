@@ -12,11 +12,11 @@
 use smallvec::SmallVec;
 
 /// Maximum length of a tag in bytes.
-pub(crate) const MAX_TAG_BYTES: usize = 1024;
+pub const MAX_TAG_BYTES: usize = 1024;
 /// Maximum number of tags of a key, and in a query.
-pub(crate) const MAX_TAGS: usize = 4096;
+pub const MAX_TAGS: usize = 4096;
 /// How the one tag of a session of ASP.NET's State Server begins (`command/state_server.rs`).
-pub(crate) const SESSION_TAG: &str = "aspnet-session ";
+pub const SESSION_TAG: &str = "aspnet-session ";
 
 const NO_LOCK: u8 = 0;
 const LOCK: u8 = 1;
@@ -25,39 +25,39 @@ const LOCK_BYTES: usize = 5 * 8;
 
 /// The tags and the lock of a key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Attachment<'a> {
+pub struct Attachment<'a> {
     /// The lock, which may have run out.
-    pub(crate) lock: Option<Lock>,
-    pub(crate) tags: Tags<'a>,
+    pub lock: Option<Lock>,
+    pub tags: Tags<'a>,
 }
 
 /// An advisory lock on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Lock {
+pub struct Lock {
     /// The random number by which its holder is known.
-    pub(crate) handle: u64,
+    pub handle: u64,
     /// When it was taken, as Unix time in ms.
-    pub(crate) since_ms: i64,
+    pub since_ms: i64,
     /// When it runs out, as Unix time in ms.
-    pub(crate) until_ms: i64,
+    pub until_ms: i64,
     /// The node that its holder was connected to; 0 outside a cluster.
-    pub(crate) node: u64,
+    pub node: u64,
     /// The holder's connection there.
-    pub(crate) client: u64,
+    pub client: u64,
     /// Whether the key is missing, and its entry exists only for this lock.
-    pub(crate) is_placeholder: bool,
+    pub is_placeholder: bool,
 }
 
 impl Lock {
     /// Whether it has not run out at `now_ms`.
-    pub(crate) fn holds_at(&self, now_ms: i64) -> bool {
+    pub fn holds_at(&self, now_ms: i64) -> bool {
         now_ms < self.until_ms
     }
 }
 
 impl<'a> Attachment<'a> {
     /// No tags and no lock.
-    pub(crate) const NONE: Attachment<'static> = Attachment { lock: None, tags: Tags::NONE };
+    pub const NONE: Attachment<'static> = Attachment { lock: None, tags: Tags::NONE };
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
@@ -71,12 +71,12 @@ impl<'a> Attachment<'a> {
     }
 
     #[inline]
-    pub(crate) fn is_of_session(&self) -> bool {
+    pub fn is_of_session(&self) -> bool {
         self.tags.iter().next().is_some_and(|tag| tag.starts_with(SESSION_TAG.as_bytes()))
     }
 
     /// Decodes bytes of unknown origin; `None` if they are no attachment.
-    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         Attachment::split(bytes).filter(|attachment| attachment.tags.are_valid())
     }
 
@@ -102,12 +102,12 @@ impl<'a> Attachment<'a> {
 
     /// The length of the encoding in bytes.
     #[inline]
-    pub(crate) fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         1 + self.lock.map_or(0, |_| LOCK_BYTES) + self.tags.0.len()
     }
 
     /// Appends the encoding to `out`.
-    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
+    pub fn append_to(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + self.encoded_len(), 0);
         self.write(&mut out[start..]);
@@ -127,18 +127,18 @@ impl<'a> Attachment<'a> {
 
 /// A set of tags, encoded.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Tags<'a>(&'a [u8]);
+pub struct Tags<'a>(&'a [u8]);
 
 impl<'a> Tags<'a> {
-    pub(crate) const NONE: Tags<'static> = Tags(&[]);
+    pub const NONE: Tags<'static> = Tags(&[]);
 
     #[inline]
-    pub(crate) fn is_empty(self) -> bool {
+    pub fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
     /// The tags in ascending order.
-    pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> + Clone {
+    pub fn iter(self) -> impl Iterator<Item = &'a [u8]> + Clone {
         let mut rest = self.0;
         std::iter::from_fn(move || {
             let (len, after) = rest.split_first_chunk()?;
@@ -149,7 +149,7 @@ impl<'a> Tags<'a> {
     }
 
     /// A copy.
-    pub(crate) fn owned(self) -> OwnedTags {
+    pub fn owned(self) -> OwnedTags {
         OwnedTags(SmallVec::from_slice(self.0))
     }
 
@@ -162,11 +162,11 @@ impl<'a> Tags<'a> {
 
 /// [`Tags`] with their own memory.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct OwnedTags(SmallVec<[u8; 64]>);
+pub struct OwnedTags(SmallVec<[u8; 64]>);
 
 impl OwnedTags {
     /// The set of `tags`, which may come in any order and more than once.
-    pub(crate) fn new<'t>(tags: impl ExactSizeIterator<Item = &'t [u8]>) -> Result<OwnedTags, TagLimit> {
+    pub fn new<'t>(tags: impl ExactSizeIterator<Item = &'t [u8]>) -> Result<OwnedTags, TagLimit> {
         let mut bytes = SmallVec::new();
         for tag in sorted(tags)? {
             bytes.extend_from_slice(&(tag.len() as u16).to_le_bytes());
@@ -176,14 +176,14 @@ impl OwnedTags {
     }
 
     #[inline]
-    pub(crate) fn as_tags(&self) -> Tags<'_> {
+    pub fn as_tags(&self) -> Tags<'_> {
         Tags(&self.0)
     }
 }
 
 /// The limit that some tags exceed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum TagLimit {
+pub enum TagLimit {
     /// [`MAX_TAGS`].
     Count,
     /// [`MAX_TAG_BYTES`].

@@ -5,13 +5,13 @@ pub(crate) const SLICE_NS: usize = 250_000;
 const OVERDRAFT_NS: usize = 200_000_000;
 
 /// The time of one slice.
-pub(crate) struct Budget {
+pub struct Budget {
     spent_ns: usize,
     length_ns: usize,
 }
 
 impl Budget {
-    pub(crate) fn slice() -> Budget {
+    pub fn slice() -> Budget {
         Budget::lasting(SLICE_NS)
     }
 
@@ -19,22 +19,22 @@ impl Budget {
         Budget { spent_ns: 0, length_ns }
     }
 
-    pub(crate) fn spent_ns(&self) -> usize {
+    pub fn spent_ns(&self) -> usize {
         self.spent_ns
     }
 
-    pub(crate) fn left_ns(&self) -> usize {
+    pub fn left_ns(&self) -> usize {
         self.length_ns.saturating_sub(self.spent_ns)
     }
 
     #[inline]
-    pub(crate) fn spend(&mut self, cost_ns: usize) {
+    pub fn spend(&mut self, cost_ns: usize) {
         self.spent_ns += cost_ns;
     }
 
     /// Spends `cost_ns` in advance; false if the work has to be given up instead.
     #[inline]
-    pub(crate) fn allows(&mut self, cost_ns: usize) -> bool {
+    pub fn allows(&mut self, cost_ns: usize) -> bool {
         self.spend(cost_ns);
         !self.is_overdrawn()
     }
@@ -50,12 +50,12 @@ impl Budget {
 
     /// Whether the work has to pause as soon as it can.
     #[inline]
-    pub(crate) fn is_spent(&self) -> bool {
+    pub fn is_spent(&self) -> bool {
         self.spent_ns >= self.length_ns
     }
 
     #[inline]
-    pub(crate) fn is_overdrawn(&self) -> bool {
+    pub fn is_overdrawn(&self) -> bool {
         self.spent_ns > OVERDRAFT_NS
     }
 }

@@ -19,7 +19,7 @@ const STEP_BYTES: usize = 64 << 10;
 const STEP_ELEMENTS: usize = 512;
 
 /// A checksum that is being computed. It is a sum over the value's parts, each hashed with its name or position.
-pub(crate) struct Checksum {
+pub struct Checksum {
     seed: u64,
     sum: u64,
     /// The offset, index, scan cursor or stream id at which the next step begins.
@@ -28,16 +28,16 @@ pub(crate) struct Checksum {
     group: Option<usize>,
     document: Option<Box<(TextWriter, Xxh3)>>,
     /// About how many bytes the parts so far would take on a link.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 impl Checksum {
-    pub(crate) fn new(seed: u64) -> Checksum {
+    pub fn new(seed: u64) -> Checksum {
         Checksum { seed, sum: 0, cursor: 0, group: None, document: None, bytes: 0 }
     }
 
     /// Takes one step; returns the checksum if that was the last. `is_remains` says that `entry` is a tombstone or a stale value.
-    pub(crate) fn step(&mut self, entry: &Entry, is_remains: bool) -> Option<u64> {
+    pub fn step(&mut self, entry: &Entry, is_remains: bool) -> Option<u64> {
         // The value of a tombstone and the version of a stale value are the primary's own notes.
         let is_tombstone = is_remains && !is_stale(entry);
         if !is_tombstone && !entry.is_placeholder() && !self.add_value(entry.value()) {

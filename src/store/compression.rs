@@ -5,7 +5,8 @@
 #[cfg_attr(not(feature = "compression"), path = "compression/absent.rs")]
 mod zstd;
 
-pub(crate) use zstd::{Dictionary, Encoder};
+pub(crate) use zstd::Dictionary;
+pub use zstd::Encoder;
 
 use std::sync::Arc;
 
@@ -23,9 +24,9 @@ pub struct Frame {
 
 impl Frame {
     /// Compresses `plain`; `None` unless that saves an eighth.
-    pub(crate) fn of(plain: &[u8], encoder: &Encoder) -> Option<Frame> {
+    pub fn of(plain: &[u8], encoder: &Encoder) -> Option<Frame> {
         debug_assert!(plain.len() <= MAX_BYTES);
-        let mut bytes = crate::memory::aside(|| vec![0; plain.len() - plain.len() / 8]);
+        let mut bytes = shoal_base::memory::aside(|| vec![0; plain.len() - plain.len() / 8]);
         let (head, rest) = bytes.split_at_mut_checked(LEN_BYTES)?;
         head.copy_from_slice(&plain.len().to_le_bytes()[..LEN_BYTES]);
         let len = LEN_BYTES + encoder.compress(plain, rest)?;
@@ -33,11 +34,11 @@ impl Frame {
     }
 
     /// Its size in bytes.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    pub(crate) fn view(&self) -> Compressed<'_> {
+    pub fn view(&self) -> Compressed<'_> {
         Compressed { dictionary: &self.dictionary, bytes: &self.bytes }
     }
 }
@@ -51,14 +52,14 @@ pub struct Compressed<'a> {
 
 impl Compressed<'_> {
     /// The length of the plain string.
-    pub(crate) fn plain_len(self) -> usize {
+    pub fn plain_len(self) -> usize {
         u32::from_le_bytes([self.bytes[0], self.bytes[1], self.bytes[2], 0]) as usize
     }
 
     /// The plain string, for temporary use: no key is evicted for it.
     #[inline(never)]
     pub fn plain(self) -> Vec<u8> {
-        crate::memory::aside(|| self.to_value())
+        shoal_base::memory::aside(|| self.to_value())
     }
 
     /// The plain string, to be stored.
@@ -66,13 +67,13 @@ impl Compressed<'_> {
         self.dictionary.decompress(&self.bytes[LEN_BYTES..], self.plain_len())
     }
 
-    pub(crate) fn is_made_by(self, encoder: &Encoder) -> bool {
+    pub fn is_made_by(self, encoder: &Encoder) -> bool {
         Arc::ptr_eq(self.dictionary, encoder.dictionary())
     }
 }
 
 /// Hashes of the *grams* of `bytes`, its runs of eight bytes, at every so many places. Strings that share grams shrink together.
-pub(crate) fn grams(bytes: &[u8], step: usize) -> impl Iterator<Item = u32> {
+pub fn grams(bytes: &[u8], step: usize) -> impl Iterator<Item = u32> {
     let hash = |gram: &[u8; 8]| (u64::from_le_bytes(*gram).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as u32;
     bytes.windows(8).step_by(step).filter_map(<[u8]>::first_chunk).map(hash)
 }
@@ -92,19 +93,13 @@ pub(super) fn may_shrink(plain: &[u8]) -> bool {
     seen.iter().fold(0, |sum: u8, one| sum.wrapping_add(*one)) <= MAX_DIFFERENT
 }
 
-#[cfg(all(test, feature = "compression"))]
-pub(crate) mod tests {
-    use super::*;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 
-    /// JSON of about `len` bytes, whose names are those of this `kind` of record.
-    pub(crate) fn record(kind: u64, len: usize, rng: &mut fastrand::Rng) -> Vec<u8> {
-        let (mut text, mut names) = (String::new(), fastrand::Rng::with_seed(kind));
-        while text.len() < len {
-            let name: String = std::iter::repeat_with(|| names.lowercase()).take(14).collect();
-            text += &format!("\"{name}\":{},", rng.u8(..));
-        }
-        text.into_bytes()
-    }
+#[cfg(all(test, feature = "compression"))]
+mod tests {
+    use super::samples::record;
+    use super::*;
 
     #[test]
     fn strings_come_back_whole_and_a_dictionary_makes_them_smaller() {

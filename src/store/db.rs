@@ -20,17 +20,17 @@ mod sample;
 mod saving;
 mod search;
 
-pub(crate) use compression::{Compressor, Savings};
-pub(crate) use defrag::Visit;
-pub(crate) use dumping::Dumping;
-pub(crate) use index::Query;
-pub(crate) use ready::{ABSENCE_NS, Ready, Shelf};
+pub use compression::{Compressor, Savings};
+pub use defrag::Visit;
+pub use dumping::Dumping;
+pub use index::Query;
+pub use ready::{ABSENCE_NS, Ready, Shelf};
 
 use super::attachment::{Attachment, Tags};
 mod meter;
 mod remains;
 
-pub(crate) use remains::{Tombstone, is_stale};
+pub use remains::{Tombstone, is_stale};
 
 use super::entry::{Entry, Extras, Payload};
 use super::hasher::hash;
@@ -39,8 +39,8 @@ use super::value::Object;
 use super::wheel::Wheel;
 use index::Index;
 
-pub(crate) use saving::Outbox;
-pub(crate) use search::Behind;
+pub use saving::Outbox;
+pub use search::Behind;
 
 /// The previous value of a key, returned by [`Db::put`].
 pub enum Previous {
@@ -53,7 +53,7 @@ pub enum Previous {
 }
 
 /// Something that expired.
-pub(crate) enum Gone {
+pub enum Gone {
     /// An entire entry.
     Entry(Entry),
     /// Fields of a hash.
@@ -139,71 +139,71 @@ impl Removals {
 
 impl Db {
     /// Number of entries, including expired ones that have not been removed yet.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.table.len()
     }
 
     /// Whether the database has no entries.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
     /// A number that changes with every removal of a key with hash `h`, from now on.
-    pub(crate) fn count_removals(&mut self, h: u32) -> u32 {
+    pub fn count_removals(&mut self, h: u32) -> u32 {
         // Another database in the same place, for example after FLUSHDB, must have other numbers.
         let new = || Box::new(Removals { counters: [fastrand::u32(..); REMOVAL_COUNTERS], deferred: None });
         self.removals.get_or_insert_with(new).counters[h as usize % REMOVAL_COUNTERS]
     }
 
     /// The number that [`Db::count_removals`] would return; `None` if nothing was counted so far.
-    pub(crate) fn removals(&self, h: u32) -> Option<u32> {
+    pub fn removals(&self, h: u32) -> Option<u32> {
         self.removals.as_ref().map(|removals| removals.counters[h as usize % REMOVAL_COUNTERS])
     }
 
     /// Counts no removal until [`Db::take_deferred_removals`].
-    pub(crate) fn defer_removals(&mut self) {
+    pub fn defer_removals(&mut self) {
         if let Some(removals) = &mut self.removals {
             removals.deferred.get_or_insert_default();
         }
     }
 
     /// The hashes of the keys that were removed since [`Db::defer_removals`]. Further removals are counted.
-    pub(crate) fn take_deferred_removals(&mut self) -> Vec<u32> {
+    pub fn take_deferred_removals(&mut self) -> Vec<u32> {
         self.removals.as_mut().and_then(|removals| removals.deferred.take()).unwrap_or_default()
     }
 
     /// Counts the deferred removal of a key with hash `h`.
-    pub(crate) fn count_removal(&mut self, h: u32) {
+    pub fn count_removal(&mut self, h: u32) {
         if let Some(removals) = &mut self.removals {
             removals.count(h);
         }
     }
 
     /// Number of entries with an expiry.
-    pub(crate) fn volatile_len(&self) -> usize {
+    pub fn volatile_len(&self) -> usize {
         self.volatile
     }
 
     /// Number of hashes with an expiring field.
-    pub(crate) fn fielded_len(&self) -> usize {
+    pub fn fielded_len(&self) -> usize {
         self.fielded
     }
 
     /// Consumes the database and returns its entries.
-    pub(crate) fn into_entries(mut self) -> impl Iterator<Item = Entry> {
+    pub fn into_entries(mut self) -> impl Iterator<Item = Entry> {
         self.leave_to_snapshot();
         self.table.drain()
     }
 
     /// Estimated size of the entries in bytes, extrapolated from a sample.
-    pub(crate) fn about_memory_bytes(&self) -> usize {
+    pub fn about_memory_bytes(&self) -> usize {
         let some = self.table.random_run(&mut fastrand::Rng::with_seed(1), 16);
         let bytes: usize = some.iter().map(|entry| entry.memory_bytes()).sum();
         bytes * self.len() / some.len().max(1)
     }
 
     /// Frees memory of the table and the wheel if they are no longer needed.
-    pub(crate) fn release_unused(&mut self) {
+    pub fn release_unused(&mut self) {
         if self.volatile == 0 && self.fielded == 0 && self.unfinished.is_empty() {
             self.wheel = Wheel::default();
             self.pruning = None;
@@ -214,7 +214,7 @@ impl Db {
     }
 
     /// Whether [`Db::expire_due`] may have something to do, now or later.
-    pub(crate) fn awaits_expiry(&self) -> bool {
+    pub fn awaits_expiry(&self) -> bool {
         self.remains.is_some()
             || self.expiry_records() > 0
             || !self.unfinished.is_empty()
@@ -223,24 +223,24 @@ impl Db {
 
     /// The entry of `key`, whose hash is `h`. It may have expired.
     #[inline]
-    pub(crate) fn find(&self, h: u32, key: &[u8]) -> Option<&Entry> {
+    pub fn find(&self, h: u32, key: &[u8]) -> Option<&Entry> {
         self.table.find_hashed(h, key)
     }
 
     /// The entries whose keys have the hash `h`.
-    pub(crate) fn with_hash(&self, h: u32) -> impl Iterator<Item = &Entry> {
+    pub fn with_hash(&self, h: u32) -> impl Iterator<Item = &Entry> {
         self.table.with_hash(h)
     }
 
     /// Prefetches the part of the table that [`Db::prefetch`] reads.
     #[inline]
-    pub(crate) fn prefetch_table(&self, h: u32) {
+    pub fn prefetch_table(&self, h: u32) {
         self.table.prefetch(h);
     }
 
     /// Prefetches the entry that probably has the hash `h` and returns its position.
     #[inline(always)]
-    pub(crate) fn prefetch(&self, h: u32) -> Place {
+    pub fn prefetch(&self, h: u32) -> Place {
         let place = self.table.likely(h);
         if let Some(entry) = self.table.at(place) {
             entry.prefetch();
@@ -250,32 +250,32 @@ impl Db {
 
     /// The position of the entry of `key`, which was recently `seen` there; see [`Table::locate_near`].
     #[inline(always)]
-    pub(crate) fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
+    pub fn locate_near(&self, h: u32, key: &[u8], seen: Place) -> Option<Place> {
         self.table.locate_near(h, key, seen)
     }
 
     /// The entry at `place`.
     #[inline]
-    pub(crate) fn at(&self, place: Place) -> Option<&Entry> {
+    pub fn at(&self, place: Place) -> Option<&Entry> {
         self.table.at(place)
     }
 
     /// The entry at `place`, mutable. A change of its value must follow [`Db::before_change`].
     #[inline]
-    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
+    pub fn at_mut(&mut self, place: Place) -> Option<&mut Entry> {
         self.lend(place);
         self.table.at_mut(place)
     }
 
     /// The entry at `place`, to change nothing but its access clock.
     #[inline]
-    pub(crate) fn entry_to_stamp(&mut self, place: Place) -> Option<&mut Entry> {
+    pub fn entry_to_stamp(&mut self, place: Place) -> Option<&mut Entry> {
         self.table.at_mut(place)
     }
 
     /// The entry of `key`, mutable, to change its value. Its expiry cannot be changed this way.
     #[inline]
-    pub(crate) fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
+    pub fn find_mut(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
         self.before_change(h, key);
         self.lend_key(h, key);
         self.table.find_hashed_mut(h, key)
@@ -283,7 +283,7 @@ impl Db {
 
     /// Stores a value under `key`. `clock` computes the new access history from that of the previous value.
     #[inline]
-    pub(crate) fn put(
+    pub fn put(
         &mut self,
         h: u32,
         key: &[u8],
@@ -299,7 +299,7 @@ impl Db {
     /// [`Db::put`] with tags; with `None`, the key keeps those that it has. It always keeps its lock.
     /// The caller has just looked up the `place` of its entry.
     #[inline]
-    pub(crate) fn put_tagged(
+    pub fn put_tagged(
         &mut self,
         (h, place): (u32, Option<Place>),
         key: &[u8],
@@ -354,7 +354,7 @@ impl Db {
     }
 
     /// Inserts an existing entry under its own key and returns the entry it replaced.
-    pub(crate) fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
+    pub fn insert(&mut self, entry: Entry, now_ms: i64) -> Option<Entry> {
         self.versioned |= entry.cas() != 0;
         let (h, expires_at, fields) = (hash(entry.key()), entry.expires_at(), entry.field_expiry());
         self.before_change(h, entry.key());
@@ -375,7 +375,7 @@ impl Db {
     }
 
     /// Removes and returns the entry of `key`.
-    pub(crate) fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
+    pub fn remove(&mut self, h: u32, key: &[u8]) -> Option<Entry> {
         self.preserve(h);
         self.take_back();
         let entry = self.table.remove_hashed(h, key)?;
@@ -384,7 +384,7 @@ impl Db {
     }
 
     /// Removes and returns the first entry with key hash `h` that `test` accepts.
-    pub(crate) fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
+    pub fn remove_if(&mut self, h: u32, mut test: impl FnMut(&Entry) -> bool) -> Option<Entry> {
         if self.is_encoding() && self.table.with_hash(h).any(&mut test) {
             self.preserve(h);
         }
@@ -395,7 +395,7 @@ impl Db {
     }
 
     /// Sets the metadata of the value of `key`; returns false if the key does not exist.
-    pub(crate) fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
+    pub fn set_extras(&mut self, h: u32, key: &[u8], extras: Extras, now_ms: i64) -> bool {
         self.preserve_all_but_value(h);
         self.lend_key(h, key);
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
@@ -408,7 +408,7 @@ impl Db {
     }
 
     /// Says whether a named cache has given `key` its expiry.
-    pub(crate) fn set_default_lifetime(&mut self, h: u32, key: &[u8], is_default: bool) {
+    pub fn set_default_lifetime(&mut self, h: u32, key: &[u8], is_default: bool) {
         self.preserve_all_but_value(h);
         self.table
             .find_hashed_mut(h, key)
@@ -418,7 +418,7 @@ impl Db {
 
     /// Records that the value of `key` was modified in place, which clears its CAS version.
     #[inline]
-    pub(crate) fn changed(&mut self, h: u32, key: &[u8]) {
+    pub fn changed(&mut self, h: u32, key: &[u8]) {
         if self.versioned
             && let Some(entry) = self.find_mut(h, key)
         {
@@ -434,7 +434,7 @@ impl Db {
     }
 
     /// [`Db::expire_due`], which leaves the keys that are `pinned` for a later call.
-    pub(crate) fn expire_due_except(
+    pub fn expire_due_except(
         &mut self,
         now_ms: i64,
         limit: usize,
@@ -499,7 +499,7 @@ impl Db {
 
     /// Removes up to `limit` due fields of the hash at `key`, or the entire hash if all fields are due.
     /// Returns `None` if no field is due.
-    pub(crate) fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
+    pub fn expire_fields(&mut self, h: u32, key: &[u8], now_ms: i64, limit: usize) -> Option<Gone> {
         self.before_change(h, key);
         self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key)?;
@@ -521,7 +521,7 @@ impl Db {
     }
 
     /// Updates the index after the earliest field expiry of a key with hash `h` has changed.
-    pub(crate) fn index_fields(&mut self, h: u32, before: Option<i64>, after: Option<i64>, now_ms: i64) {
+    pub fn index_fields(&mut self, h: u32, before: Option<i64>, after: Option<i64>, now_ms: i64) {
         if before == after {
             return;
         }
@@ -530,17 +530,17 @@ impl Db {
     }
 
     /// A uniformly random entry.
-    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<&Entry> {
+    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<&Entry> {
         self.table.random(rng)
     }
 
     /// Visits entries starting at `cursor`; see [`Table::scan`].
-    pub(crate) fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&Entry)) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&Entry)) -> u64 {
         self.table.scan(cursor, count, visit)
     }
 
     /// Visits entries starting at `cursor` until `visit` returns true; see [`Table::scan_until`].
-    pub(crate) fn scan_until(&self, cursor: u64, visit: impl FnMut(&Entry) -> bool) -> u64 {
+    pub fn scan_until(&self, cursor: u64, visit: impl FnMut(&Entry) -> bool) -> u64 {
         self.table.scan_until(cursor, visit)
     }
 
@@ -550,7 +550,7 @@ impl Db {
     }
 
     /// Bytes allocated for the table and the indexes, without the entries.
-    pub(crate) fn table_bytes(&self) -> usize {
+    pub fn table_bytes(&self) -> usize {
         self.table.allocated_bytes()
             + self.expiry_records() * 4
             + self.index_bytes()
@@ -559,17 +559,17 @@ impl Db {
     }
 
     /// Number of entries the table has capacity for.
-    pub(crate) fn places(&self) -> usize {
+    pub fn places(&self) -> usize {
         self.table.places()
     }
 
     /// Number of expiry records, including stale ones.
-    pub(crate) fn expiry_records(&self) -> usize {
+    pub fn expiry_records(&self) -> usize {
         self.wheel.records() + self.pruning.as_ref().map_or(0, |pruning| pruning.old.records())
     }
 
     /// The CAS version of the value of `key`. A value without one gets the version returned by `next`.
-    pub(crate) fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
+    pub fn version(&mut self, h: u32, key: &[u8], next: impl FnOnce() -> u64) -> Option<u64> {
         self.lend_key(h, key);
         let entry = self.table.find_hashed_mut(h, key).filter(|entry| !entry.is_placeholder())?;
         if entry.cas() == 0 {
@@ -626,7 +626,7 @@ impl Db {
     /// A key may have several records, and a record does not tell whether it is still needed. So this
     /// function builds a new wheel from the entries and drops the old one. Entries without an expiry may be
     /// far more numerous: they are walked only if the number of records justifies it.
-    pub(crate) fn prune(&mut self, now_ms: i64) -> bool {
+    pub fn prune(&mut self, now_ms: i64) -> bool {
         let living = self.volatile + self.fielded;
         let Some(pruning) = &mut self.pruning else {
             let borne = if living == 0 { 0 } else { living * 2 + self.table.len() / 4 + FEW_STALE };

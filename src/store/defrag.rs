@@ -24,22 +24,22 @@ pub(crate) type IsSparse = unsafe fn(*const u8) -> bool;
 
 /// What a [`Mover`] has done.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Moves {
+pub struct Moves {
     /// Allocations that were moved, and those that were left.
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
+    pub hits: u64,
+    pub misses: u64,
     /// Keys of which something was moved, and the others.
-    pub(crate) key_hits: u64,
-    pub(crate) key_misses: u64,
+    pub key_hits: u64,
+    pub key_misses: u64,
     /// The size of what was moved.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// Moves allocations, and limits the work of a step.
-pub(crate) struct Mover {
+pub struct Mover {
     is_sparse: IsSparse,
     work: usize,
-    pub(crate) moves: Moves,
+    pub moves: Moves,
 }
 
 /// How far the visit of a value has come: the number of one of its parts, and a cursor in that.
@@ -112,12 +112,12 @@ impl TreeKey for (u64, u32) {
 
 impl Mover {
     /// A mover that has the work of one step to do.
-    pub(crate) fn new(is_sparse: IsSparse) -> Mover {
+    pub fn new(is_sparse: IsSparse) -> Mover {
         Mover { is_sparse, work: 0, moves: Moves::default() }
     }
 
     /// Begins the next step.
-    pub(crate) fn renew(&mut self) {
+    pub fn renew(&mut self) {
         self.work = 0;
     }
 

@@ -9,28 +9,28 @@ use super::types::json::{Json, TextWriter};
 use super::types::listpack::Element;
 use super::types::stream::StreamId;
 use super::value::Object;
-use crate::text::number::format_general;
 use sha1::{Digest as _, Sha1};
+use shoal_base::text::number::format_general;
 
 /// A 160-bit digest.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Digest([u8; 20]);
+pub struct Digest([u8; 20]);
 
 impl Digest {
     /// The digest of an entry's value, its type, and whether it expires.
-    pub(crate) fn of_value(entry: &Entry) -> Digest {
+    pub fn of_value(entry: &Entry) -> Digest {
         let mut digest = Digest::default();
         digest.mix_value(entry);
         digest
     }
 
     /// Adds the number of a database.
-    pub(crate) fn mix_db(&mut self, db: usize) {
+    pub fn mix_db(&mut self, db: usize) {
         self.mix(&(db as u32).to_be_bytes());
     }
 
     /// Adds an entry, including its key. The order of entries does not matter.
-    pub(crate) fn join_entry(&mut self, entry: &Entry) {
+    pub fn join_entry(&mut self, entry: &Entry) {
         let mut digest = Digest::default();
         digest.mix(entry.key());
         digest.mix_value(entry);
@@ -38,7 +38,7 @@ impl Digest {
     }
 
     /// Combines this digest with that of other entries.
-    pub(crate) fn add(&mut self, other: Digest) {
+    pub fn add(&mut self, other: Digest) {
         self.0.iter_mut().zip(other.0).for_each(|(byte, other)| *byte ^= other);
     }
 
@@ -150,11 +150,11 @@ impl std::fmt::Display for Digest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::entry::{Extras, Payload};
-    use crate::store::types::hash::{Hash, HashLimits};
-    use crate::store::types::list::{End, List, ListLimits};
-    use crate::store::types::set::{Set, SetLimits};
-    use crate::store::types::zset::{AddOptions, ZSet, ZSetLimits};
+    use crate::entry::{Extras, Payload};
+    use crate::types::hash::{Hash, HashLimits};
+    use crate::types::list::{End, List, ListLimits};
+    use crate::types::set::{Set, SetLimits};
+    use crate::types::zset::{AddOptions, ZSet, ZSetLimits};
 
     /// The results of DEBUG DIGEST-VALUE in redis-server 7.0.
     #[test]

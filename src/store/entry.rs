@@ -21,14 +21,14 @@ use super::compression::{Compressed, Dictionary, Frame};
 use super::prefetch::prefetch;
 use super::table::Keyed;
 use super::value::Object;
-use crate::store::long::Long;
+use crate::long::Long;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
 /// Strings up to this length are stored inline in the entry. Longer ones are shared, so that replies need not
 /// copy them.
-pub(crate) const INLINE_MAX: usize = 4096;
+pub const INLINE_MAX: usize = 4096;
 
 /// Strings up to this length have the encoding `embstr`, as in Redis.
 pub(crate) const EMBSTR_MAX: usize = 44;
@@ -59,7 +59,7 @@ const DEFAULT_LIFETIME_MARK: u8 = 1;
 /// Marks that memcached's meta commands keep on a value. A new value has none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(crate) enum Mark {
+pub enum Mark {
     /// The value has been read.
     Fetched = 32,
     /// The value is stale; it is served until a new one is stored.
@@ -70,21 +70,21 @@ pub(crate) enum Mark {
 
 /// A set of [`Mark`]s, and whether the key has the default lifetime of its cache.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Marks(u8);
+pub struct Marks(u8);
 
 impl Marks {
     /// The marks as a bit set.
-    pub(crate) fn bits(self) -> u8 {
+    pub fn bits(self) -> u8 {
         self.0
     }
 
     /// Converts the result of [`Marks::bits`] back; other bits are ignored.
-    pub(crate) fn from_bits(bits: u8) -> Marks {
+    pub fn from_bits(bits: u8) -> Marks {
         Marks(bits & (MARKS | DEFAULT_LIFETIME_MARK))
     }
 
     /// What stays of them when the value changes, and the expiry does not.
-    pub(crate) fn of_new_value(self) -> Marks {
+    pub fn of_new_value(self) -> Marks {
         Marks(self.0 & !MARKS)
     }
 }
@@ -132,7 +132,7 @@ pub enum Payload<'a> {
 impl<'a> Payload<'a> {
     /// The payload for a string written by a client: an integer, inline or shared.
     #[inline]
-    pub(crate) fn string(bytes: &'a [u8]) -> Self {
+    pub fn string(bytes: &'a [u8]) -> Self {
         if let Some(n) = integer(bytes) {
             return Payload::Int(n);
         }
@@ -141,7 +141,7 @@ impl<'a> Payload<'a> {
 
     /// The payload for a string that must not be stored as an integer.
     #[inline]
-    pub(crate) fn text(bytes: &'a [u8]) -> Self {
+    pub fn text(bytes: &'a [u8]) -> Self {
         if bytes.len() <= INLINE_MAX {
             Payload::Inline(bytes)
         } else {
@@ -153,7 +153,7 @@ impl<'a> Payload<'a> {
 #[inline]
 fn integer(bytes: &[u8]) -> Option<i64> {
     match bytes {
-        [b'0'..=b'9' | b'-', ..] if bytes.len() <= 20 => crate::text::number::parse_i64(bytes),
+        [b'0'..=b'9' | b'-', ..] if bytes.len() <= 20 => shoal_base::text::number::parse_i64(bytes),
         _ => None,
     }
 }
@@ -162,11 +162,11 @@ fn integer(bytes: &[u8]) -> Option<i64> {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Extras {
     /// Unix time in ms at which the entry expires.
-    pub(crate) expires_at: Option<i64>,
+    pub expires_at: Option<i64>,
     /// The client flags that a memcached client stored with the value; 0 takes no space.
-    pub(crate) client_flags: u32,
+    pub client_flags: u32,
     /// The CAS version of the value; 0 until a client asks for it.
-    pub(crate) cas: u64,
+    pub cas: u64,
 }
 
 /// A borrowed view of an entry's value.
@@ -268,7 +268,7 @@ impl Header {
 
 impl Entry {
     /// An entry for `key` (shorter than 4 GiB) holding `payload`.
-    pub(crate) fn new(key: &[u8], payload: Payload<'_>, extras: Extras) -> Self {
+    pub fn new(key: &[u8], payload: Payload<'_>, extras: Extras) -> Self {
         Self::allocate(key, payload, extras, 0)
     }
 
@@ -300,7 +300,7 @@ impl Entry {
     }
 
     /// Replaces the value, in the same allocation if the new layout allows it. Tags and lock stay.
-    pub(crate) fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
+    pub fn assign(&mut self, payload: Payload<'_>, extras: Extras) {
         let stays_default = extras.expires_at.is_some() && self.keeps_default_lifetime(extras);
         let old = *self.header();
         let mut header = Self::shape(self.key(), &payload, extras, old.is_attached());
@@ -415,7 +415,7 @@ impl Entry {
 
     /// The object; `None` for a string. It takes less than [`Entry::value`], which has many kinds of strings to tell apart.
     #[inline]
-    pub(crate) fn object(&self) -> Option<&Object> {
+    pub fn object(&self) -> Option<&Object> {
         let header = *self.header();
         // SAFETY: the tag says that an object lies there.
         (header.tag == Tag::Object).then(|| unsafe { &*self.at(header.object_at(self.key().len())) })
@@ -423,7 +423,7 @@ impl Entry {
 
     /// The object, mutable; `None` for a string.
     #[inline]
-    pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
+    pub fn object_mut(&mut self) -> Option<&mut Object> {
         let header = *self.header();
         // SAFETY: the tag says that an object lies there.
         (header.tag == Tag::Object).then(|| unsafe { &mut *self.at_mut(header.object_at(self.key().len())) })
@@ -431,7 +431,7 @@ impl Entry {
 
     /// The bytes of a long string, mutable, with capacity for `more`. Copies them first if a reply still
     /// refers to them. A compressed string becomes plain.
-    pub(crate) fn shared_mut(&mut self, more: usize) -> Option<&mut Vec<u8>> {
+    pub fn shared_mut(&mut self, more: usize) -> Option<&mut Vec<u8>> {
         self.decompress();
         let header = *self.header();
         if header.tag != Tag::Shared {
@@ -445,7 +445,7 @@ impl Entry {
     }
 
     /// The bytes of an inline string, mutable but of fixed length. A compressed string becomes plain.
-    pub(crate) fn inline_mut(&mut self) -> Option<&mut [u8]> {
+    pub fn inline_mut(&mut self) -> Option<&mut [u8]> {
         self.decompress();
         let header = *self.header();
         let key_len = self.key().len();
@@ -458,7 +458,7 @@ impl Entry {
 
     /// Overwrites the integer of an entry that holds one; otherwise returns false.
     #[inline]
-    pub(crate) fn set_int(&mut self, n: i64) -> bool {
+    pub fn set_int(&mut self, n: i64) -> bool {
         let header = *self.header();
         if header.tag == Tag::Int {
             // SAFETY: the tag says that an integer lies there.
@@ -468,13 +468,13 @@ impl Entry {
     }
 
     /// The metadata of the value.
-    pub(crate) fn extras(&self) -> Extras {
+    pub fn extras(&self) -> Extras {
         Extras { expires_at: self.expires_at(), client_flags: self.client_flags(), cas: self.cas() }
     }
 
     /// Unix time in ms at which the entry expires.
     #[inline]
-    pub(crate) fn expires_at(&self) -> Option<i64> {
+    pub fn expires_at(&self) -> Option<i64> {
         let word = self.expiry_word()?;
         Some(if word < EARLIEST_MS { word - DEFAULT_LIFETIME } else { word })
     }
@@ -487,12 +487,12 @@ impl Entry {
 
     /// Whether a named cache has given it its expiry. That ends with any other expiry.
     #[inline]
-    pub(crate) fn has_default_lifetime(&self) -> bool {
+    pub fn has_default_lifetime(&self) -> bool {
         matches!(self.expiry_word(), Some(..EARLIEST_MS))
     }
 
     /// Says whether a named cache has given it its expiry, if it has one that a cache could give.
-    pub(crate) fn set_default_lifetime(&mut self, is_default: bool) {
+    pub fn set_default_lifetime(&mut self, is_default: bool) {
         if let Some(at_ms) = self.expires_at().filter(|at_ms| (0..-EARLIEST_MS).contains(at_ms)) {
             let word = if is_default { at_ms + DEFAULT_LIFETIME } else { at_ms };
             // SAFETY: an expiry has just been read from there.
@@ -507,13 +507,13 @@ impl Entry {
 
     /// Whether the entry has expired at `now_ms`. A locked value has not, and a placeholder has at any time.
     #[inline]
-    pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
+    pub fn is_expired(&self, now_ms: i64) -> bool {
         self.expires_at().is_some_and(|at_ms| at_ms <= now_ms || self.is_no_key())
             && !self.is_kept_by_lock(now_ms)
     }
 
     /// The earliest Unix time in ms at which a part of the value expires; see [`Object::field_expiry`].
-    pub(crate) fn field_expiry(&self) -> Option<i64> {
+    pub fn field_expiry(&self) -> Option<i64> {
         self.object()?.field_expiry()
     }
 
@@ -523,7 +523,7 @@ impl Entry {
     }
 
     /// The client flags stored by a memcached client.
-    pub(crate) fn client_flags(&self) -> u32 {
+    pub fn client_flags(&self) -> u32 {
         let header = self.header();
         if header.flags & CLIENT_FLAGS == 0 {
             return 0;
@@ -533,14 +533,14 @@ impl Entry {
     }
 
     /// The CAS version of the value; 0 if no client has asked for it.
-    pub(crate) fn cas(&self) -> u64 {
+    pub fn cas(&self) -> u64 {
         let header = self.header();
         // SAFETY: the flag says that the number lies there.
         if header.flags & CAS == 0 { 0 } else { unsafe { self.at::<u64>(header.cas_at()).read() } }
     }
 
     /// Sets the metadata. Only [`Db`](super::db::Db) may change the expiry, because it indexes expiries.
-    pub(crate) fn set_extras(&mut self, extras: Extras) {
+    pub fn set_extras(&mut self, extras: Extras) {
         let header = *self.header();
         let same_shape = extras.expires_at.is_some() == (header.flags & EXPIRY != 0)
             && (extras.cas != 0) == (header.flags & CAS != 0)
@@ -604,40 +604,40 @@ impl Entry {
     }
 
     /// Consumes the entry and returns its object; `None` for a string.
-    pub(crate) fn into_object(mut self) -> Option<Object> {
+    pub fn into_object(mut self) -> Option<Object> {
         (self.header().tag == Tag::Object).then(|| self.take_object())
     }
 
     /// Whether the value has this mark.
     #[inline]
-    pub(crate) fn is_marked(&self, mark: Mark) -> bool {
+    pub fn is_marked(&self, mark: Mark) -> bool {
         self.header().flags & mark as u8 != 0
     }
 
     /// Sets or clears a mark.
     #[inline]
-    pub(crate) fn mark(&mut self, mark: Mark, on: bool) {
+    pub fn mark(&mut self, mark: Mark, on: bool) {
         if self.is_marked(mark) != on {
             self.header_mut().flags ^= mark as u8;
         }
     }
 
     /// All marks of the value.
-    pub(crate) fn marks(&self) -> Marks {
+    pub fn marks(&self) -> Marks {
         Marks(
             self.header().flags & MARKS | if self.has_default_lifetime() { DEFAULT_LIFETIME_MARK } else { 0 },
         )
     }
 
     /// Replaces all marks.
-    pub(crate) fn set_marks(&mut self, marks: Marks) {
+    pub fn set_marks(&mut self, marks: Marks) {
         let header = self.header_mut();
         header.flags = header.flags & !MARKS | marks.0 & MARKS;
         self.set_default_lifetime(marks.0 & DEFAULT_LIFETIME_MARK != 0);
     }
 
     /// Marks a string as modified in place, which makes its encoding `raw`.
-    pub(crate) fn set_raw(&mut self) {
+    pub fn set_raw(&mut self) {
         // A long string is `raw` anyway, and gets the flag only at its first edit.
         if !self.is_long_string() {
             self.header_mut().flags |= RAW;
@@ -645,7 +645,7 @@ impl Entry {
     }
 
     /// The type name, as in Redis.
-    pub(crate) fn type_name(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self.value() {
             ValueRef::Object(object) => object.type_name(),
             ValueRef::Inline(_) | ValueRef::Int(_) | ValueRef::Shared(_) | ValueRef::Compressed(_) => {
@@ -655,7 +655,7 @@ impl Entry {
     }
 
     /// The encoding name, as in Redis.
-    pub(crate) fn encoding(&self) -> &'static str {
+    pub fn encoding(&self) -> &'static str {
         match self.value() {
             ValueRef::Int(_) => "int",
             ValueRef::Inline(bytes) if bytes.len() <= EMBSTR_MAX && self.header().flags & RAW == 0 => {
@@ -668,7 +668,7 @@ impl Entry {
 
     /// Prefetches the entry's header: its access history and expiry.
     #[inline]
-    pub(crate) fn prefetch_head(&self) {
+    pub fn prefetch_head(&self) {
         prefetch(self.at(0));
     }
 
@@ -680,7 +680,7 @@ impl Entry {
     }
 
     /// Prefetches the byte at `offset` of a string.
-    pub(crate) fn prefetch_byte(&self, offset: usize) {
+    pub fn prefetch_byte(&self, offset: usize) {
         match self.value() {
             ValueRef::Inline(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
             ValueRef::Shared(bytes) => prefetch(bytes.as_ptr().wrapping_add(offset)),
@@ -690,25 +690,25 @@ impl Entry {
 
     /// The 24 bits of access history that the eviction policy keeps.
     #[inline]
-    pub(crate) fn clock(&self) -> u32 {
+    pub fn clock(&self) -> u32 {
         let [a, b, c] = self.header().clock;
         u32::from_le_bytes([a, b, c, 0])
     }
 
     /// Sets the access history; only the low 24 bits are kept.
     #[inline]
-    pub(crate) fn set_clock(&mut self, clock: u32) {
+    pub fn set_clock(&mut self, clock: u32) {
         let [a, b, c, _] = clock.to_le_bytes();
         self.header_mut().clock = [a, b, c];
     }
 
     /// Copies the entry under another key, with its tags and its lock.
-    pub(crate) fn copy_as(&self, key: &[u8]) -> Entry {
+    pub fn copy_as(&self, key: &[u8]) -> Entry {
         self.copy_with(key, None)
     }
 
     /// [`Entry::copy_as`] for a caller that may have a copy of the `object`.
-    pub(crate) fn copy_with(&self, key: &[u8], object: Option<Object>) -> Entry {
+    pub fn copy_with(&self, key: &[u8], object: Option<Object>) -> Entry {
         let extras = Extras { cas: 0, ..self.extras() };
         let payload = object.map_or_else(|| self.copy_of_value(), Payload::Object);
         let mut copy = Entry::with_attachment(key, payload, extras, self.attachment());
@@ -719,7 +719,7 @@ impl Entry {
     }
 
     /// Moves the entry to another key. An object is moved, not copied.
-    pub(crate) fn renamed(mut self, key: &[u8]) -> Entry {
+    pub fn renamed(mut self, key: &[u8]) -> Entry {
         if self.header().tag != Tag::Object {
             return self.copy_as(key);
         }
@@ -732,7 +732,7 @@ impl Entry {
     }
 
     /// Where the entry lies in memory.
-    pub(crate) fn address(&self) -> usize {
+    pub fn address(&self) -> usize {
         self.0.addr().get()
     }
 
@@ -746,7 +746,7 @@ impl Entry {
     }
 
     /// Size in bytes of the entry and everything it owns.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.size()
             + match self.value() {
                 ValueRef::Shared(bytes) => bytes.capacity() + SHARED_BYTES,
@@ -760,8 +760,8 @@ impl Entry {
 
     /// The memory that the entry takes from the allocator, in bytes; see [`Object::weight`].
     #[inline]
-    pub(crate) fn weight(&self) -> usize {
-        let taken = crate::memory::taken;
+    pub fn weight(&self) -> usize {
+        let taken = shoal_base::memory::taken;
         taken(self.size())
             + match self.value() {
                 ValueRef::Shared(bytes) => taken(bytes.capacity()) + taken(SHARED_BYTES),
@@ -797,7 +797,7 @@ impl Entry {
 
     /// All that the allocator hands out for `size` bytes, so that a value can grow into it.
     fn layout(size: usize) -> Layout {
-        Layout::from_size_align(crate::memory::taken(size), 8)
+        Layout::from_size_align(shoal_base::memory::taken(size), 8)
             .expect("an entry is smaller than the address space")
     }
 

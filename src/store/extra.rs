@@ -5,7 +5,7 @@ use super::value::Object;
 
 /// Something besides a key's lifetime and a value of Redis's own types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Extra {
+pub enum Extra {
     Tags,
     /// memcached's client flags.
     Flags,
@@ -18,15 +18,15 @@ pub(crate) enum Extra {
 }
 
 /// A number for each of [`Extra::ALL`].
-pub(crate) type ExtraCounts = [u64; Extra::ALL.len()];
+pub type ExtraCounts = [u64; Extra::ALL.len()];
 
 impl Extra {
     /// Effects name one by its place here.
-    pub(crate) const ALL: [Extra; 5] =
+    pub const ALL: [Extra; 5] =
         [Extra::Tags, Extra::Flags, Extra::FieldLifetimes, Extra::StreamDetails, Extra::ModuleValues];
 
     /// Its name in INFO and the metrics.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Extra::Tags => "tags",
             Extra::Flags => "flags",
@@ -37,12 +37,12 @@ impl Extra {
     }
 
     /// Those that `entry` has.
-    pub(crate) fn of(entry: &Entry) -> impl Iterator<Item = Extra> {
+    pub fn of(entry: &Entry) -> impl Iterator<Item = Extra> {
         Extra::ALL.into_iter().filter(|extra| extra.is_in(entry))
     }
 
     /// Whether `entry` has it.
-    pub(crate) fn is_in(self, entry: &Entry) -> bool {
+    pub fn is_in(self, entry: &Entry) -> bool {
         match (self, entry.value()) {
             (Extra::Tags, _) => !entry.attachment().tags.is_empty(),
             (Extra::Flags, _) => entry.client_flags() != 0,

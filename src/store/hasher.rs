@@ -29,19 +29,19 @@ pub fn seed(seed: [u64; 4]) {
 }
 
 /// The seed that was last [set](seed).
-pub(crate) fn given_seed() -> Option<[u64; 4]> {
+pub fn given_seed() -> Option<[u64; 4]> {
     *SHARED.lock()
 }
 
 /// The hash by which a [`Table`](super::table::Table) files `key`.
 #[inline]
-pub(crate) fn hash(key: &[u8]) -> u32 {
+pub fn hash(key: &[u8]) -> u32 {
     SEED.hash(key)
 }
 
 /// The hash by which a table of hashbrown files `key`.
 #[inline]
-pub(crate) fn wide_hash(key: &[u8]) -> u64 {
+pub fn wide_hash(key: &[u8]) -> u64 {
     spread(hash(key))
 }
 

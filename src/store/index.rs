@@ -5,27 +5,27 @@
 //!
 //! The first document in each of the 256 partitions also pays for that share: up to 200 bytes, and 50 for each field.
 
-pub(crate) mod census;
+pub mod census;
 pub(super) mod check;
 mod column;
-pub(crate) mod document;
+pub mod document;
 pub(crate) mod draft;
-pub(crate) mod filter;
-pub(crate) mod geo;
-pub(crate) mod language;
-pub(crate) mod query;
-pub(crate) mod room;
-pub(crate) mod schema;
+pub mod filter;
+pub mod geo;
+pub mod language;
+pub mod query;
+pub mod room;
+pub mod schema;
 mod schemas;
-pub(crate) mod score;
+pub mod score;
 mod sketch;
 mod sums;
-pub(crate) mod terms;
-pub(crate) mod vector;
-pub(crate) mod words;
+pub mod terms;
+pub mod vector;
+pub mod words;
 
-pub(crate) use column::{Value, ordered, unordered};
-pub(crate) use schemas::Schemas;
+pub use column::{Value, ordered, unordered};
+pub use schemas::Schemas;
 
 use super::budget::Budget;
 use super::defrag::{Mover, Position};
@@ -52,7 +52,7 @@ const SORTING_BYTES: usize = 12;
 const NAMED_BYTES: usize = 1 << 10;
 const NEVER: i64 = i64::MAX;
 
-pub(crate) struct Index {
+pub struct Index {
     schema: Arc<Schema>,
     /// Tells it from other indexes that have been in its place, whose documents had other numbers.
     serial: u64,
@@ -69,16 +69,16 @@ pub(crate) struct Index {
     key_bytes: usize,
     column_bytes: usize,
     /// How often a key was left out as it does not fit the schema.
-    pub(crate) failures: u64,
-    pub(crate) left_out: LeftOut,
+    pub failures: u64,
+    pub left_out: LeftOut,
     /// The last key of either kind, and the reason.
-    pub(crate) last_failure: Option<Box<(Vec<u8>, String)>>,
+    pub last_failure: Option<Box<(Vec<u8>, String)>>,
 }
 
-pub(crate) struct Document {
-    pub(crate) key: Box<[u8]>,
+pub struct Document {
+    pub key: Box<[u8]>,
     /// The hash of the key.
-    pub(crate) h: u32,
+    pub h: u32,
     /// See [`score::length`].
     length: u32,
     /// When the key expires or, if that is later, its lock ends; and when the next field expires. Unix times in ms.
@@ -105,22 +105,22 @@ impl Index {
         }
     }
 
-    pub(crate) fn schema(&self) -> &Arc<Schema> {
+    pub fn schema(&self) -> &Arc<Schema> {
         &self.schema
     }
 
     /// The number of documents, including those that have expired and are not yet removed.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.numbers.len()
     }
 
     /// The number of postings: one for each number or term of a document, and two for a long term.
-    pub(crate) fn postings(&self) -> usize {
+    pub fn postings(&self) -> usize {
         self.columns.iter().map(Column::postings).sum()
     }
 
     /// An estimate of its memory in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let numbers = self.documents.capacity() * size_of::<Document>() + self.numbers.allocation_size();
         size_of::<Index>()
             + numbers
@@ -131,7 +131,7 @@ impl Index {
     }
 
     /// The part of that which one field takes.
-    pub(crate) fn bytes_of(&self, field: usize) -> usize {
+    pub fn bytes_of(&self, field: usize) -> usize {
         self.columns.get(field).map_or(0, Column::bytes)
     }
 
@@ -142,7 +142,7 @@ impl Index {
 
     /// What the document with this `number` has in a field.
     #[inline]
-    pub(crate) fn value(&self, field: usize, number: u32) -> &Value {
+    pub fn value(&self, field: usize, number: u32) -> &Value {
         self.columns[field].get(number)
     }
 
@@ -361,17 +361,17 @@ fn has_key(documents: &[Option<Document>], number: u32, key: &[u8]) -> bool {
 }
 
 /// How far a search has come in one index. A document that matches all the time is found exactly once.
-pub(crate) struct Cursor {
+pub struct Cursor {
     serial: u64,
     /// The only documents that may match; `None` if all are tried.
     candidates: Option<Vec<u32>>,
     left: std::ops::Range<usize>,
     /// Whether it begins with the highest numbers, which are mostly those of the newest documents.
-    pub(crate) is_reversed: bool,
+    pub is_reversed: bool,
 }
 
 impl Cursor {
-    pub(crate) fn new(index: &Index, filter: &Filter, budget: &mut Budget) -> Cursor {
+    pub fn new(index: &Index, filter: &Filter, budget: &mut Budget) -> Cursor {
         let candidates = filter.candidates(index, budget);
         Cursor {
             serial: index.serial,
@@ -382,23 +382,23 @@ impl Cursor {
     }
 
     /// Whether it was made for this `index`.
-    pub(crate) fn fits(&self, index: &Index) -> bool {
+    pub fn fits(&self, index: &Index) -> bool {
         self.serial == index.serial
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.left.is_empty()
     }
 
     /// The number of a document that is tried soon, for prefetching.
     #[inline]
-    pub(crate) fn ahead(&self, by: usize) -> Option<u32> {
+    pub fn ahead(&self, by: usize) -> Option<u32> {
         self.left.clone().nth(by).map(|at| self.number_at(at))
     }
 
     /// Tries the next document, and returns it if it matches and has not expired by `due_ms`.
     #[inline]
-    pub(crate) fn try_next<'i>(
+    pub fn try_next<'i>(
         &mut self,
         index: &'i Index,
         filter: &Filter,

@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The name of a member or field, or the id of a pending entry.
-pub(crate) type Name = Box<[u8]>;
+pub type Name = Box<[u8]>;
 
 type Names = Mutex<HashSet<Name, ahash::RandomState>>;
 
 /// Tells its readers which names of a collection change. A clone has no readers.
 #[derive(Debug, Default)]
-pub(crate) struct Journal(Option<Box<Readers>>);
+pub struct Journal(Option<Box<Readers>>);
 
 #[derive(Debug, Default)]
 struct Readers(Vec<Weak<Names>>);
 
 /// The names that have changed in a collection.
-pub(crate) struct Changes(Arc<Names>);
+pub struct Changes(Arc<Names>);
 
 impl Clone for Journal {
     fn clone(&self) -> Journal {
@@ -47,7 +47,7 @@ impl Journal {
     }
 
     /// Records changes from now on, until the result is dropped.
-    pub(crate) fn follow(&mut self) -> Changes {
+    pub fn follow(&mut self) -> Changes {
         let (names, readers) = (Arc::default(), &mut self.0.get_or_insert_default().0);
         readers.retain(|names| names.strong_count() > 0);
         readers.push(Arc::downgrade(&names));
@@ -55,7 +55,7 @@ impl Journal {
     }
 
     /// Whether `changes` are those of this collection, and not of one that it has replaced.
-    pub(crate) fn feeds(&self, changes: &Changes) -> bool {
+    pub fn feeds(&self, changes: &Changes) -> bool {
         let mut readers = self.0.iter().flat_map(|readers| &readers.0);
         readers.any(|names| names.as_ptr() == Arc::as_ptr(&changes.0))
     }
@@ -68,7 +68,7 @@ impl Journal {
 
 impl Changes {
     /// Takes the names that have changed since the last call.
-    pub(crate) fn take(&self) -> Vec<Name> {
+    pub fn take(&self) -> Vec<Name> {
         std::mem::take(&mut *self.0.lock()).into_iter().collect()
     }
 }
@@ -88,7 +88,7 @@ impl Stamp {
 }
 
 /// A number above 0 that this process has not returned before.
-pub(crate) fn unique_number() -> u64 {
+pub fn unique_number() -> u64 {
     // All take the same room in effects, so that a simulation cuts its parts alike in every run.
     static NEXT: AtomicU64 = AtomicU64::new(1 << 42);
     NEXT.fetch_add(1, Ordering::Relaxed)

@@ -21,7 +21,7 @@ impl Long {
     }
 
     /// The bytes, to change them. A part of some input takes over its memory, unless that is still being read.
-    pub(crate) fn to_mut(&mut self) -> &mut Vec<u8> {
+    pub fn to_mut(&mut self) -> &mut Vec<u8> {
         if let Memory::Lent(part) = &mut self.0 {
             self.0 = Memory::Own(std::mem::take(&mut **part).into());
         }
@@ -34,7 +34,7 @@ impl Long {
     }
 
     /// The size of its memory, in bytes.
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         match &self.0 {
             Memory::Own(bytes) => bytes.capacity(),
             Memory::Lent(part) => part.len(),

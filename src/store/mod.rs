@@ -1,26 +1,35 @@
 //! The data of one partition: plain data structures without locks, clock or I/O.
 
-pub(crate) mod attachment;
-pub(crate) mod budget;
-pub(crate) mod checksum;
-pub(crate) mod compression;
-pub(crate) mod db;
-pub(crate) mod defrag;
-pub(crate) mod digest;
+// Items are public only for the crates above, so the rules for an API do not apply.
+#![allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    clippy::new_without_default,
+    clippy::result_unit_err,
+    clippy::should_implement_trait
+)]
+
+pub mod attachment;
+pub mod budget;
+pub mod checksum;
+pub mod compression;
+pub mod db;
+pub mod defrag;
+pub mod digest;
 pub mod entry;
-pub(crate) mod extra;
+pub mod extra;
 pub mod hasher;
-pub(crate) mod index;
-pub(crate) mod journal;
-pub(crate) mod long;
-pub(crate) mod murmur;
-pub(crate) mod partial;
-pub(crate) mod prefetch;
-pub(crate) mod prepared;
+pub mod index;
+pub mod journal;
+pub mod long;
+pub mod murmur;
+pub mod partial;
+pub mod prefetch;
+pub mod prepared;
 pub mod rdb;
 pub mod table;
 pub mod types;
-pub(crate) mod undo;
+pub mod undo;
 pub mod value;
 pub(crate) mod wheel;
 

@@ -19,7 +19,7 @@ pub(crate) fn murmur64(text: &[u8], seed: u64) -> u64 {
 }
 
 /// The variant of 32 bits.
-pub(crate) fn murmur32(text: &[u8], seed: u32) -> u32 {
+pub fn murmur32(text: &[u8], seed: u32) -> u32 {
     const FACTOR: u32 = 0x5bd1_e995;
     let mut hash = seed ^ text.len() as u32;
     let (words, tail) = text.as_chunks();

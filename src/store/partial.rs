@@ -13,31 +13,31 @@ use super::types::listpack::Element;
 use super::types::set::Set;
 use super::types::zset::{AddOptions, ZSet};
 use super::value::Object;
-use crate::ordered::CollectTree;
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::CollectTree;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// A value of up to so many bytes costs no more than an excerpt.
 const TINY_BYTES: usize = 512;
 /// Copying a value of so many bytes takes about the CPU time of another round trip.
-pub(crate) const SMALL_BYTES: usize = 8 << 10;
+pub const SMALL_BYTES: usize = 8 << 10;
 /// About the memory of a member or field, besides its text.
-pub(crate) const NAME_BYTES: usize = 32;
+pub const NAME_BYTES: usize = 32;
 
 /// The part of a value that a command uses, besides its type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// How many elements at an end of a list or sorted set. Invariant: at least 1.
-    pub(crate) ends: usize,
+    pub ends: usize,
     /// Members or fields.
-    pub(crate) names: BTreeSet<Vec<u8>>,
-    pub(crate) extent: Extent,
+    pub names: BTreeSet<Vec<u8>>,
+    pub extent: Extent,
 }
 
 /// The kinds of [`Part`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Extent {
+pub enum Extent {
     /// Enough to add an element, or to move the named members of a set.
     NoEnd,
     /// Enough to pop at the front.
@@ -57,21 +57,21 @@ pub(crate) enum Extent {
 }
 
 /// Positions in a list or sorted set. For a JSON document, the positions in a request of the paths that change it.
-pub(crate) type Selection = Vec<Range<usize>>;
+pub type Selection = Vec<Range<usize>>;
 
 /// What a command is told about a value of which it has an excerpt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outline {
+pub struct Outline {
     /// The number of elements of the value.
-    pub(crate) len: usize,
+    pub len: usize,
     /// About the memory of the value.
-    pub(crate) bytes: usize,
-    pub(crate) contents: Contents,
+    pub bytes: usize,
+    pub contents: Contents,
 }
 
 /// What an excerpt has of its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Contents {
+pub enum Contents {
     /// Only the type.
     Nothing,
     /// Those of the wanted names that the value has.
@@ -88,56 +88,56 @@ impl Default for Part {
 }
 
 impl Part {
-    pub(crate) fn of(extent: Extent) -> Part {
+    pub fn of(extent: Extent) -> Part {
         Part { ends: 1, names: BTreeSet::new(), extent }
     }
 
     /// `count` elements at this `end`. The front of a sorted set has the lowest scores.
-    pub(crate) fn at(end: End, count: usize) -> Part {
+    pub fn at(end: End, count: usize) -> Part {
         Part { ends: count.max(1), ..Part::of(if end == End::Front { Extent::Front } else { Extent::Back }) }
     }
 
     /// One member of a set, which it may lack.
-    pub(crate) fn member(name: &[u8]) -> Part {
+    pub fn member(name: &[u8]) -> Part {
         Part { names: [name.to_vec()].into_iter().collect_tree(), ..Part::default() }
     }
 
     /// The members or fields with these `names`, which are only read.
-    pub(crate) fn named(names: impl Iterator<Item = Vec<u8>>) -> Part {
+    pub fn named(names: impl Iterator<Item = Vec<u8>>) -> Part {
         Part { names: names.collect_tree(), ..Part::of(Extent::Named) }
     }
 
     /// What `request` selects.
-    pub(crate) fn selected_by<'a>(request: impl IntoIterator<Item = &'a [u8]>) -> Part {
+    pub fn selected_by<'a>(request: impl IntoIterator<Item = &'a [u8]>) -> Part {
         Part::of(Extent::Selected(request.into_iter().map(<[u8]>::to_vec).collect()))
     }
 
     /// Whether it is for a pop or move, whose [`excerpt`] comes without an [`Outline`].
-    pub(crate) fn is_for_moving(&self) -> bool {
+    pub fn is_for_moving(&self) -> bool {
         matches!(self.extent, Extent::NoEnd | Extent::Front | Extent::Back)
     }
 
     /// Makes a part [for moving](Part::is_for_moving) also serve a `next` one of the same extent.
-    pub(crate) fn extend(&mut self, next: &Part) {
+    pub fn extend(&mut self, next: &Part) {
         self.ends = self.ends.saturating_add(next.ends);
         self.names.extend(next.names.iter().cloned());
     }
 
     /// About the memory that its names or its request take.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         let request = if let Extent::Selected(request) = &self.extent { &request[..] } else { &[] };
         self.names.iter().chain(request).map(|word| NAME_BYTES + word.len()).sum()
     }
 
     /// About all of its memory. For a few short names, that is many times their [weight](Part::weight).
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         /// The smallest B-tree has room for eleven names.
         const TREE_BYTES: usize = 12 * size_of::<Vec<u8>>();
         size_of::<Part>() + self.weight() + if self.names.is_empty() { 0 } else { TREE_BYTES }
     }
 
     /// Whether `entry` travels as an excerpt with an [`Outline`].
-    pub(crate) fn outlines(&self, entry: &Entry) -> bool {
+    pub fn outlines(&self, entry: &Entry) -> bool {
         match self.extent {
             Extent::NoEnd | Extent::Front | Extent::Back | Extent::Whole => false,
             Extent::Presence => entry.plain_weight() > TINY_BYTES,
@@ -149,7 +149,7 @@ impl Part {
 
 impl Outline {
     /// The outline for a `part` that [outlines](Part::outlines) `entry`. `select` says what a request selects.
-    pub(crate) fn of(
+    pub fn of(
         entry: &Entry,
         part: &Part,
         select: impl FnOnce(&[Vec<u8>], &Object) -> Option<Selection>,
@@ -171,7 +171,7 @@ impl Outline {
     }
 
     /// About the memory of [`Outline::excerpt`].
-    pub(crate) fn weight_of_excerpt(&self, entry: &Entry, part: &Part) -> usize {
+    pub fn weight_of_excerpt(&self, entry: &Entry, part: &Part) -> usize {
         match (&self.contents, entry.value()) {
             (Contents::Named, ValueRef::Object(Object::Hash(hash))) => {
                 part.weight() + part.names.iter().map(|name| hash.value_len(name)).sum::<usize>()
@@ -192,13 +192,7 @@ impl Outline {
     }
 
     /// The value that stands for that of `entry`, at the Unix time `now_ms`.
-    pub(crate) fn excerpt(
-        &self,
-        entry: &Entry,
-        part: &Part,
-        now_ms: i64,
-        limits: &Limits,
-    ) -> Payload<'static> {
+    pub fn excerpt(&self, entry: &Entry, part: &Part, now_ms: i64, limits: &Limits) -> Payload<'static> {
         let ValueRef::Object(object) = entry.value() else { return Payload::Inline(b"") };
         let selection = if let Contents::Selected(all) = &self.contents { &all[..] } else { &[] };
         let names = part.names.iter().map(Vec::as_slice);
@@ -240,12 +234,12 @@ fn has_negative_zero(object: &Object, part: &Part) -> bool {
 }
 
 /// The number of positions in a `selection`.
-pub(crate) fn count(selection: &[Range<usize>]) -> usize {
+pub fn count(selection: &[Range<usize>]) -> usize {
     selection.iter().map(ExactSizeIterator::len).sum()
 }
 
 /// A value that a pop or move which uses only `part` cannot tell from `object`; `None` if it needs all of that.
-pub(crate) fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {
+pub fn excerpt(object: &Object, part: &Part, limits: &Limits) -> Option<Object> {
     let count = match part.extent {
         Extent::NoEnd => 0,
         Extent::Front | Extent::Back => part.ends,

@@ -2,7 +2,7 @@
 
 /// Prefetches the cache line at `address`.
 #[inline]
-pub(crate) fn prefetch(address: *const u8) {
+pub fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
@@ -15,13 +15,13 @@ pub(crate) fn prefetch(address: *const u8) {
 
 /// [`prefetch`] for several cache lines in a row.
 #[inline]
-pub(crate) fn prefetch_lines(start: *const u8, lines: usize) {
+pub fn prefetch_lines(start: *const u8, lines: usize) {
     (0..lines).for_each(|line| prefetch(start.wrapping_add(64 * line)));
 }
 
 /// [`prefetch`] for a line that is about to be written, and that another core may have.
 #[inline(always)]
-pub(crate) fn prefetch_to_write(address: *const u8) {
+pub fn prefetch_to_write(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch does not access memory, and processors without this instruction ignore it.
     unsafe {

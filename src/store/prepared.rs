@@ -10,10 +10,10 @@ use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 
 /// Shorter input is never lent.
-pub(crate) const MIN_LENT_BYTES: usize = 8 << 20;
+pub const MIN_LENT_BYTES: usize = 8 << 20;
 
 /// Shorter strings are never prepared.
-pub(crate) const MIN_BYTES: usize = 1 << 20;
+pub const MIN_BYTES: usize = 1 << 20;
 
 thread_local! {
     static OFFERED: RefCell<Vec<Weak<Long>>> = const { RefCell::new(Vec::new()) };
@@ -22,12 +22,12 @@ thread_local! {
 }
 
 /// Input that commands of this thread may keep.
-pub(crate) struct Loan(Bytes);
+pub struct Loan(Bytes);
 
 impl Loan {
     /// Lends `bytes`, or returns them if no string in them can be kept.
     #[inline]
-    pub(crate) fn new(bytes: Vec<u8>) -> Result<Loan, Vec<u8>> {
+    pub fn new(bytes: Vec<u8>) -> Result<Loan, Vec<u8>> {
         if bytes.len() < MIN_LENT_BYTES {
             return Err(bytes);
         }
@@ -37,12 +37,12 @@ impl Loan {
     }
 
     /// The input.
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
     /// Ends the loan, and returns the input that follows the `consumed` bytes: in the same memory, unless that was kept.
-    pub(crate) fn into_rest(self, consumed: usize) -> Vec<u8> {
+    pub fn into_rest(self, consumed: usize) -> Vec<u8> {
         let rest = self.0.slice(consumed..);
         drop(self);
         rest.into()
@@ -58,12 +58,12 @@ impl Drop for Loan {
 }
 
 /// Lets commands of this thread share `text` instead of copying equal bytes.
-pub(crate) fn offer(text: &Arc<Long>) {
+pub fn offer(text: &Arc<Long>) {
     OFFERED.with_borrow_mut(|offered| offered.push(Arc::downgrade(text)));
 }
 
 /// Ends an [`offer`].
-pub(crate) fn withdraw(text: &Arc<Long>) {
+pub fn withdraw(text: &Arc<Long>) {
     let is_other = |other: &Weak<_>| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(text);
     // An ending thread may have dropped its list.
     let _ = OFFERED.try_with(|offered| offered.borrow_mut().retain(is_other));
@@ -71,7 +71,7 @@ pub(crate) fn withdraw(text: &Arc<Long>) {
 
 /// A string of these `bytes`: an offered one, the input that they have arrived in, or else a copy.
 #[inline]
-pub(crate) fn shared(bytes: &[u8]) -> Arc<Long> {
+pub fn shared(bytes: &[u8]) -> Arc<Long> {
     let found = if bytes.len() >= MIN_BYTES { offered(bytes).or_else(|| lent(bytes)) } else { None };
     found.unwrap_or_else(|| Arc::new(bytes.to_vec().into()))
 }

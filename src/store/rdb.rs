@@ -31,11 +31,12 @@ use std::borrow::Cow;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub(crate) use self::dump::Dump;
+pub use self::dump::Dump;
 pub use self::modules::check::check as check_modules;
-pub(crate) use self::modules::{flaw_of_document, is_filter, is_of_module};
-pub(crate) use self::read::Reader;
-pub(crate) use self::room::Room;
+pub(crate) use self::modules::is_of_module;
+pub use self::modules::{flaw_of_document, is_filter};
+pub use self::read::Reader;
+pub use self::room::Room;
 pub(crate) use self::write::Writer;
 use super::entry::ValueRef;
 use super::types::Limits;
@@ -116,17 +117,17 @@ mod kind {
 }
 
 /// Whether this is the dump of a stream.
-pub(crate) fn is_stream(dump: &[u8]) -> bool {
+pub fn is_stream(dump: &[u8]) -> bool {
     matches!(dump, [kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5, ..])
 }
 
 /// Whether this is the dump of a hash with fields that expire.
-pub(crate) fn has_expiring_fields(dump: &[u8]) -> bool {
+pub fn has_expiring_fields(dump: &[u8]) -> bool {
     matches!(dump, [kind::HASH_EXPIRING..=kind::HASH_EXPIRING_PACK_REDIS, ..])
 }
 
 /// Whether this is the dump of a hash without fields, as Valkey's COPY makes of one whose fields have all expired.
-pub(crate) fn is_empty_hash(dump: &[u8]) -> bool {
+pub fn is_empty_hash(dump: &[u8]) -> bool {
     matches!(dump, [kind::HASH | kind::HASH_EXPIRING, 0, ..])
 }
 
@@ -153,7 +154,7 @@ pub enum Value {
 }
 
 /// Serialises a value for DUMP.
-pub(crate) fn dump(value: ValueRef<'_>) -> Vec<u8> {
+pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     Dump::of(value).write(value, usize::MAX, &mut out);
     out
@@ -163,9 +164,9 @@ pub(crate) fn dump(value: ValueRef<'_>) -> Vec<u8> {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Leniency {
     /// Accepts versions newer than the supported ones.
-    pub(crate) any_version: bool,
+    pub any_version: bool,
     /// Accepts any checksum.
-    pub(crate) any_checksum: bool,
+    pub any_checksum: bool,
 }
 
 /// Deserialises a value written by DUMP, of this or another server.
@@ -174,7 +175,7 @@ pub fn restore(payload: &[u8], limits: &Limits, leniency: Leniency) -> Result<Va
 }
 
 /// [`restore`], which also fails if the value exceeds `room`.
-pub(crate) fn restore_within(
+pub fn restore_within(
     payload: &[u8],
     limits: &Limits,
     leniency: Leniency,
@@ -198,7 +199,7 @@ fn split_footer(payload: &[u8], leniency: Leniency) -> Option<(&[u8], u16)> {
 }
 
 /// Serialises the sources of function libraries for FUNCTION DUMP.
-pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut writer = Writer::new(&mut out, true);
     for source in sources {
@@ -211,7 +212,7 @@ pub(crate) fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec
 }
 
 /// Deserialises the result of FUNCTION DUMP, of this or another server. Fails if the sources exceed `room`.
-pub(crate) fn restore_libraries(payload: &[u8], room: &Room) -> Result<Vec<Vec<u8>>, RestoreError> {
+pub fn restore_libraries(payload: &[u8], room: &Room) -> Result<Vec<Vec<u8>>, RestoreError> {
     let (body, _) = split_footer(payload, Leniency::default()).ok_or(RestoreError::Footer)?;
     let mut reader = Reader::within(body, room);
     let mut sources: Vec<Vec<u8>> = Vec::new();
@@ -248,7 +249,7 @@ pub fn append_value(value: ValueRef<'_>, compress: bool, out: &mut Vec<u8>) {
 }
 
 /// Reads one value written by [`append_value`] and leaves the input after it.
-pub(crate) fn take_value(reader: &mut Reader<'_>, limits: &Limits) -> Option<Value> {
+pub fn take_value(reader: &mut Reader<'_>, limits: &Limits) -> Option<Value> {
     read_value(reader, VALKEY_VERSION, limits)
 }
 

@@ -25,7 +25,7 @@ use std::ops::Range;
 /// Average number of items per segment that triggers a split. The fullest segments then hold twice as many.
 const SPLIT_AT: usize = 192;
 /// The average memory of a table of pointers, in bytes per item.
-pub(crate) const BYTES_PER_ITEM: usize = 11;
+pub const BYTES_PER_ITEM: usize = 11;
 /// The same with what the allocator adds to a short item that is pointed to.
 pub(crate) const BYTES_PER_MEMBER: usize = BYTES_PER_ITEM + 4;
 
@@ -47,7 +47,7 @@ impl Keyed for Box<[u8]> {
 /// The memory accesses of a lookup in a [`Table`], in order. Each address is found in the data of the
 /// previous stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LookupStage {
+pub enum LookupStage {
     /// The table itself.
     Table,
     /// The segment's header.
@@ -67,7 +67,7 @@ pub struct Place {
 
 impl Place {
     /// A position without an item.
-    pub(crate) const NOWHERE: Place = Place { segment: u32::MAX, index: u32::MAX };
+    pub const NOWHERE: Place = Place { segment: u32::MAX, index: u32::MAX };
 }
 
 /// How a [`Table`] was divided into segments at some time.

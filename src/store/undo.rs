@@ -19,7 +19,7 @@ use std::ops::Range;
 type Field = (Vec<u8>, Option<u64>);
 
 /// A part of a value as it was before a command.
-pub(crate) enum Part {
+pub enum Part {
     /// Nothing of the value itself: the command changes only its expiry.
     Nothing,
     /// The length of a string, and its bytes at some offsets.
@@ -46,7 +46,7 @@ pub(crate) enum Part {
 
 impl Part {
     /// These `ranges` of a string.
-    pub(crate) fn of_bytes(bytes: &[u8], ranges: impl Iterator<Item = Range<usize>>) -> Part {
+    pub fn of_bytes(bytes: &[u8], ranges: impl Iterator<Item = Range<usize>>) -> Part {
         let run = |range: Range<usize>| {
             Some((range.start, bytes.get(range.start..range.end.min(bytes.len()))?.to_vec()))
         };
@@ -54,7 +54,7 @@ impl Part {
     }
 
     /// The `count` elements at an `end` of a list, which has `rest` others when the command gets to this end.
-    pub(crate) fn of_list(list: &List, end: End, count: usize, rest: usize, limits: ListLimits) -> Part {
+    pub fn of_list(list: &List, end: End, count: usize, rest: usize, limits: ListLimits) -> Part {
         let inwards = match end {
             End::Front => list.iter(),
             End::Back => list.iter_from(list.len().saturating_sub(1), End::Front),
@@ -64,29 +64,29 @@ impl Part {
     }
 
     /// The fields of a hash with these `names`.
-    pub(crate) fn of_hash<'a>(hash: &Hash, names: impl Iterator<Item = &'a [u8]>) -> Part {
+    pub fn of_hash<'a>(hash: &Hash, names: impl Iterator<Item = &'a [u8]>) -> Part {
         let field = |name| Some((hash.get(name)?.to_vec(), hash.expiry(name)?));
         Part::Fields(names.map(|name| (name.to_vec(), field(name))).collect())
     }
 
     /// The members of a set with these `names`.
-    pub(crate) fn of_set<'a>(set: &Set, names: impl Iterator<Item = &'a [u8]>) -> Part {
+    pub fn of_set<'a>(set: &Set, names: impl Iterator<Item = &'a [u8]>) -> Part {
         Part::Members(names.map(|name| (name.to_vec(), set.contains(name))).collect())
     }
 
     /// The members of a sorted set with these `names`.
-    pub(crate) fn of_zset<'a>(zset: &ZSet, names: impl Iterator<Item = &'a [u8]>) -> Part {
+    pub fn of_zset<'a>(zset: &ZSet, names: impl Iterator<Item = &'a [u8]>) -> Part {
         Part::Scores(names.map(|name| (name.to_vec(), zset.score(name))).collect())
     }
 
     /// The members of a sorted set with these `ranks`.
-    pub(crate) fn of_ranks(zset: &ZSet, ranks: impl IntoIterator<Item = Range<usize>>) -> Part {
+    pub fn of_ranks(zset: &ZSet, ranks: impl IntoIterator<Item = Range<usize>>) -> Part {
         let members = ranks.into_iter().flat_map(|ranks| zset.iter_ranks(ranks, false));
         Part::Scores(members.map(|(member, score)| (member.to_vec(), Some(score))).collect())
     }
 
     /// The length of the strings and elements that it has copied. What it keeps of a stream or filter is left out.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let value_bytes = |field: &Option<Field>| field.as_ref().map_or(0, |(value, _)| value.len());
         match self {
             Part::Bytes { runs, .. } => runs.iter().map(|(_, run)| run.len()).sum(),
@@ -100,7 +100,7 @@ impl Part {
     }
 
     /// Puts the part back into the value of `entry`.
-    pub(crate) fn restore(self, entry: &mut Entry) {
+    pub fn restore(self, entry: &mut Entry) {
         if let Part::Bytes { len, runs } = self {
             let Some(bytes) = entry.shared_mut(0) else { return };
             bytes.truncate(len);

@@ -36,7 +36,7 @@ pub enum Object {
 const _: () = assert!(size_of::<Object>() <= 24);
 
 /// The names of all types.
-pub(crate) const TYPE_NAMES: &[&str] =
+pub const TYPE_NAMES: &[&str] =
     &["string", "list", "set", "zset", "hash", "stream", "MBbloom--", "ReJSON-RL"];
 
 impl Object {
@@ -54,7 +54,7 @@ impl Object {
     }
 
     /// Whether Redis needs a module for it.
-    pub(crate) fn is_of_module(&self) -> bool {
+    pub fn is_of_module(&self) -> bool {
         matches!(self, Object::Bloom(_) | Object::Json(_))
     }
 
@@ -69,7 +69,7 @@ impl Object {
 
     /// Prefetches the first `lines` cache lines of the contents of a small collection.
     #[inline]
-    pub(crate) fn prefetch_contents(&self, lines: usize) {
+    pub fn prefetch_contents(&self, lines: usize) {
         // The length of a listpack is not known before it is read.
         let whole = |listpack: &Listpack| (listpack.start(), lines);
         let block = match self {
@@ -89,7 +89,7 @@ impl Object {
 
     /// Prefetches the data of one `step` of the lookup of the element with hash `h`, or on the way to the end of a
     /// stream; returns false if there are no such steps.
-    pub(crate) fn approach(&self, step: LookupStage, h: u32) -> bool {
+    pub fn approach(&self, step: LookupStage, h: u32) -> bool {
         match self {
             Object::Hash(hash) => hash.approach(step, h),
             Object::Set(set) => set.approach(step, h),
@@ -103,7 +103,7 @@ impl Object {
     }
 
     /// The encoding name, as in Redis.
-    pub(crate) fn encoding(&self) -> &'static str {
+    pub fn encoding(&self) -> &'static str {
         match self {
             Object::List(list) => list.encoding(),
             Object::Hash(hash) => hash.encoding(),
@@ -115,7 +115,7 @@ impl Object {
     }
 
     /// Number of elements, members, fields or chunks, which determines the cost of dropping the object.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match self {
             Object::List(list) => list.len(),
             Object::Hash(hash) => hash.len(),
@@ -128,7 +128,7 @@ impl Object {
     }
 
     /// Whether the object is empty. Only a stream can be.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -142,7 +142,7 @@ impl Object {
 
     /// An estimate of the memory that the contents take from the allocator, in bytes. It visits no elements, and changes
     /// only when the object does.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         let bytes = match self {
             Object::List(list) => list.allocated_bytes(),
             Object::Hash(hash) => hash.weight(),
@@ -157,7 +157,7 @@ impl Object {
     }
 
     /// Allocated bytes, including the object itself.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         size_of::<Object>()
             + match self {
                 Object::List(list) => list.allocated_bytes(),
@@ -192,7 +192,7 @@ impl Object {
 }
 
 /// A type of value that can be stored in an [`Object`].
-pub(crate) trait Stored: Default {
+pub trait Stored: Default {
     /// The object as this type; `None` if it has another type.
     fn of(object: &Object) -> Option<&Self>;
     /// The object as this type, mutable; `None` if it has another type.

@@ -12,14 +12,14 @@
 
 use super::StoreError;
 use super::wire::{Types, decode, decode_metadata, encode};
-use crate::cluster::metadata::{Metadata, NodeId, raw};
-use crate::os;
+use crate::metadata::{Metadata, NodeId, raw};
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
 use redb::backends::InMemoryBackend;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use shoal_base::os;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -48,13 +48,13 @@ const KEPT: TableDefinition<&str, &[u8]> = TableDefinition::new("kept");
 
 /// The member that owns a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owner {
+pub struct Owner {
     /// The cluster's identifier; 0 while the cluster is being founded.
-    pub(crate) cluster: u64,
+    pub cluster: u64,
     /// The member's identifier.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// What the cluster's members prove to each other if no secret is configured.
-    pub(crate) key: u128,
+    pub key: u128,
 }
 
 impl Owner {
@@ -259,10 +259,10 @@ impl Disk {
 }
 
 /// The name of the file, in each node's own directory.
-pub(crate) const FILE_NAME: &str = "shoal-cluster.redb";
+pub const FILE_NAME: &str = "shoal-cluster.redb";
 
 /// The path of the file in `directory`.
-pub(crate) fn file_in(directory: &Path) -> PathBuf {
+pub fn file_in(directory: &Path) -> PathBuf {
     directory.join(FILE_NAME)
 }
 
@@ -291,7 +291,7 @@ pub(super) fn metadata(directory: &Path) -> Result<Metadata, StoreError> {
 }
 
 /// Removes the log and the snapshot from the file in `directory`, which must not be open. The member keeps its name and its vote.
-pub(crate) fn forget_log(directory: &Path) -> Result<(), StoreError> {
+pub fn forget_log(directory: &Path) -> Result<(), StoreError> {
     let path = file_in(directory);
     let forget = || {
         let database = open_file(&path)?;
@@ -334,7 +334,7 @@ fn owner_in(database: &Database) -> io::Result<Option<Owner>> {
 
 /// Reads the file at `path` as a start would, and returns its owner. This works on a copy in memory: opening a
 /// database writes to it, and a running node has locked it.
-pub(crate) fn probe(path: &Path) -> io::Result<Option<Owner>> {
+pub fn probe(path: &Path) -> io::Result<Option<Owner>> {
     if is_blank(path) {
         return Ok(None);
     }

@@ -1,14 +1,14 @@
 //! What can go wrong in the Raft group.
 
 use super::Owner;
-use crate::cluster::metadata::NodeId;
+use crate::metadata::NodeId;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why the store cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
-pub(crate) enum StoreError {
+pub enum StoreError {
     /// The file cannot be used.
     File {
         /// Its path.
@@ -68,7 +68,7 @@ impl std::error::Error for StoreError {
 
 /// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProposeError {
+pub enum ProposeError {
     /// This node is not the leader: the change was not proposed and never will be.
     NotLeader {
         /// The node that may be the leader.
@@ -100,7 +100,7 @@ impl std::error::Error for ProposeError {}
 
 /// Why this node could not prove that it leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ConfirmError {
+pub enum ConfirmError {
     /// This node is not the leader.
     NotLeader {
         /// The node that may be the leader.

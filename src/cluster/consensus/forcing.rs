@@ -6,12 +6,12 @@
 
 use super::Consensus;
 use super::wire::encode;
-use crate::cluster::metadata::{Metadata, NodeId};
-use crate::ordered::CollectTree;
+use crate::metadata::{Metadata, NodeId};
 use openraft::{
     BasicNode, CommittedLeaderId, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, Vote,
 };
 use serde::{Deserialize, Serialize};
+use shoal_base::ordered::CollectTree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -20,21 +20,21 @@ const LEAP: u64 = 1 << 20;
 
 /// How far a member's log has come.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub struct Progress {
     /// The log with the greatest last entry has all that any of the others knows to be committed.
-    pub(crate) last: Option<LogId<NodeId>>,
+    pub last: Option<LogId<NodeId>>,
     term: u64,
 }
 
 impl Consensus {
     /// How far this member's log has come.
-    pub(crate) fn progress(&self) -> Progress {
+    pub fn progress(&self) -> Progress {
         let log = &self.inner.log;
         Progress { last: log.last(), term: log.vote().map_or(0, |vote| vote.leader_id().term) }
     }
 
     /// Whether the members that `count` are a quorum of the voters.
-    pub(crate) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    pub fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let group = self.inner.raft.metrics().borrow().membership_config.clone();
         let has_most =
             |all: &BTreeSet<NodeId>| 2 * all.iter().filter(|node| counts(**node)).count() > all.len();
@@ -43,12 +43,12 @@ impl Consensus {
     }
 
     /// The metadata after all entries of this member's log. The last ones may be committed without it knowing.
-    pub(crate) fn latest_metadata(&self) -> io::Result<Metadata> {
+    pub fn latest_metadata(&self) -> io::Result<Metadata> {
         self.inner.log.replay()
     }
 
     /// Makes `map` the metadata, and its members the group. `all` is the progress of each of them.
-    pub(crate) async fn force(&self, map: &Metadata, all: &[Progress]) -> io::Result<()> {
+    pub async fn force(&self, map: &Metadata, all: &[Progress]) -> io::Result<()> {
         let (me, raft) = (self.me(), &self.inner.raft);
         let term = all.iter().map(|it| it.term).max().unwrap_or(0) + LEAP;
         let index = all.iter().filter_map(|it| Some(it.last?.index)).max().unwrap_or(0) + LEAP;

@@ -9,14 +9,14 @@
 //! asks for comes from the clock. That also lets the history that is at work prevail over one that returns later.
 
 use super::Consensus;
-use crate::cluster::metadata::{Metadata, NodeId};
+use crate::metadata::{Metadata, NodeId};
 use openraft::{LogId, Vote};
 use std::io;
 use std::time::SystemTime;
 
 impl Consensus {
     /// Ready once a leader has sent what contradicts this member's committed entries.
-    pub(crate) async fn forked(&self) {
+    pub async fn forked(&self) {
         // The sender lives as long as `self`.
         let _ = self.inner.has_forked.subscribe().wait_for(|has_forked| *has_forked).await;
     }

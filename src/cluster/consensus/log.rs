@@ -8,7 +8,7 @@
 use super::disk::{Contents, Disk, Stored, Write};
 use super::machine::last_of;
 use super::wire::{Types, decode_metadata};
-use crate::cluster::metadata::{Metadata, NodeId};
+use crate::metadata::{Metadata, NodeId};
 use openraft::error::Fatal;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{Entry, EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};

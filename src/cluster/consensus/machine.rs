@@ -5,7 +5,7 @@
 
 use super::disk::{Contents, Disk, Stored, Write};
 use super::wire::{Types, decode_metadata, encode};
-use crate::cluster::metadata::{Metadata, NodeId};
+use crate::metadata::{Metadata, NodeId};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -100,7 +100,7 @@ impl RaftStateMachine<Types> for Machine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Option<crate::cluster::metadata::Outcome>>>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Option<crate::metadata::Outcome>>>
     where
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,

@@ -5,7 +5,7 @@
 
 use super::timeouts::{Timeouts, transfer_time};
 use super::wire::{APPEND, Install, SNAPSHOT, Types, VOTE, decode, encode};
-use crate::cluster::metadata::NodeId;
+use crate::metadata::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -24,7 +24,7 @@ const LARGE: usize = 16 << 10;
 const MAX_DOUBLINGS: u32 = 3;
 
 /// Carries messages to other members: over links or, in tests, within the process.
-pub(crate) trait Transport: Clone + Send + Sync + 'static {
+pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends `payload` to the member `to`, last known at `address`, which passes it to
     /// [`Consensus::handle`](super::Consensus::handle), and returns the answer. Kinds from 128 on may carry
     /// large payloads. A message that cannot be delivered should fail soon; a delayed one need not, since the

@@ -1,8 +1,8 @@
 use super::*;
-use crate::cluster::metadata::tests::member;
-use crate::cluster::metadata::{Refusal, Setting};
-use crate::ordered::VecSet;
+use crate::metadata::samples::member;
+use crate::metadata::{Refusal, Setting};
 use parking_lot::Mutex;
+use shoal_base::ordered::VecSet;
 use shoal_testkit::TempDir;
 use std::collections::{HashMap, HashSet};
 

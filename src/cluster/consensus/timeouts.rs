@@ -1,7 +1,7 @@
 //! How long the group waits, which grows with the length of leases and with the size of a message.
 
 use super::{Calm, Config};
-use crate::cluster::lease;
+use crate::lease;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const SLOWEST: u64 = 25_000;
 
 /// How long it may take to send `bytes`.
-pub(crate) fn transfer_time(bytes: usize) -> Duration {
+pub fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(bytes as u64 * 1000 / SLOWEST)
 }
 

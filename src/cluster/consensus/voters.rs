@@ -1,33 +1,33 @@
 //! Keeps the voters of the group in line with the members in the metadata, as
-//! [`choose_voters`](crate::cluster::lead::choose_voters) decides.
+//! [`choose_voters`](crate::lead::choose_voters) decides.
 //!
 //! The library lets a leader lead on without a vote. So a member that is about to stop cannot tell from its role whether
 //! the others need it: it [waits](Consensus::hand_over_vote) until they do not.
 
 use super::{Consensus, ProposeError};
-use crate::cluster::lead::{choose_voters, choose_voters_as};
-use crate::cluster::metadata::NodeId;
-use crate::ordered::{CollectTree, VecSet};
+use crate::lead::{choose_voters, choose_voters_as};
+use crate::metadata::NodeId;
 use openraft::ChangeMembers;
+use shoal_base::ordered::{CollectTree, VecSet};
 
 /// The voters, as far as a member knows.
 #[derive(Clone, Default)]
-pub(crate) struct Voters {
-    pub(crate) nodes: VecSet<NodeId>,
+pub struct Voters {
+    pub nodes: VecSet<NodeId>,
     /// Whether a change is under way, so that earlier voters may be needed as well.
-    pub(crate) is_changing: bool,
+    pub is_changing: bool,
 }
 
 impl Voters {
     /// Whether most voters are among those that `counts`.
-    pub(crate) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    pub fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         2 * self.nodes.iter().filter(|node| counts(**node)).count() > self.nodes.len()
     }
 }
 
 impl Consensus {
     /// The voters, as far as this member knows.
-    pub(crate) fn voters(&self) -> Voters {
+    pub fn voters(&self) -> Voters {
         let metrics = self.inner.raft.metrics();
         let now = metrics.borrow();
         let is_joint = now.membership_config.membership().get_joint_config().len() > 1;
@@ -39,7 +39,7 @@ impl Consensus {
 
     /// Changes the voters if necessary, on a leader that knows all that was committed. `is_there` tells which members
     /// are reachable. Returns the new voters.
-    pub(crate) async fn adjust_voters(
+    pub async fn adjust_voters(
         &self,
         is_there: impl Fn(NodeId) -> bool,
     ) -> Result<Option<VecSet<NodeId>>, ProposeError> {
@@ -59,7 +59,7 @@ impl Consensus {
     }
 
     /// Waits until this member, which has been marked down, has lost its vote, unless no other member can have it.
-    pub(crate) async fn hand_over_vote(&self) {
+    pub async fn hand_over_vote(&self) {
         let (mut metadata, mut metrics) = (self.metadata(), self.inner.raft.metrics());
         loop {
             let map = metadata.borrow_and_update().clone();

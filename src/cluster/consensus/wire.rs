@@ -3,7 +3,7 @@
 //!
 //! Invariant: unreadable data yields an error, never a panic or a wrong value.
 
-use crate::cluster::metadata::{Change, Metadata, NodeId, Outcome, PARTITIONS, raw};
+use crate::metadata::{Change, Metadata, NodeId, Outcome, PARTITIONS, raw};
 use openraft::{BasicNode, LogId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Which members the leader puts on [probation](crate::cluster::probation), and for how long.
+//! Which members the leader puts on [probation](crate::probation), and for how long.
 //!
 //! A member is compared with the median of all members that hold data, so trouble that most of them have puts nobody on
 //! probation. What must outlast a leader is in the metadata. Only the time for which a member has been healthy is not, and
@@ -7,10 +7,10 @@
 //! Invariant: at most half of the members that hold data are put on probation.
 
 use super::Asker;
-use crate::cluster::metadata::{Change, Member, Metadata, NodeId};
-use crate::cluster::probation::{self, Cause, Record};
-use crate::cluster::stalls::{SLOW_MS, Stalls};
-use crate::ordered::{ColdSort, VecMap};
+use crate::metadata::{Change, Member, Metadata, NodeId};
+use crate::probation::{self, Cause, Record};
+use crate::stalls::{SLOW_MS, Stalls};
+use shoal_base::ordered::{ColdSort, VecMap};
 
 #[cfg(test)]
 mod tests;

@@ -1,15 +1,15 @@
 use super::*;
-use crate::cluster::lease::{LEASE_MS, MARGIN_MS};
-use crate::cluster::metadata::{self, Outcome};
-use crate::cluster::probation::Record;
-use crate::ordered::VecSet;
+use crate::lease::{LEASE_MS, MARGIN_MS};
+use crate::metadata::{self, Outcome};
+use crate::probation::Record;
+use shoal_base::ordered::VecSet;
 
 const MS: u64 = 1_000_000;
 /// When a lease granted at 0 has certainly expired, in ms.
 const OVER: u64 = LEASE_MS + MARGIN_MS;
 
 fn member(id: NodeId) -> Member {
-    Member { incarnation: id * 10, ..metadata::tests::member(id) }
+    Member { incarnation: id * 10, ..metadata::samples::member(id) }
 }
 
 /// A lease request by `node`, which knows `map`.
@@ -32,7 +32,7 @@ fn cluster(size: u64) -> Metadata {
     let mut map = Metadata::default();
     map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
     for id in 2..=size {
-        metadata::tests::admit(&mut map, member(id));
+        metadata::samples::admit(&mut map, member(id));
     }
     map
 }
@@ -126,7 +126,7 @@ fn replaced_member_at_the_same_address_is_removed() {
     // No other member has its address.
     assert!(!look(&map, 1000, 2000 + lost_ms).contains(&Change::Leave(2)));
     let reborn = Member { host: map.members[&2].host.clone(), ..member(3) };
-    metadata::tests::admit(&mut map, reborn);
+    metadata::samples::admit(&mut map, reborn);
     let changes = look(&map, 2000 + lost_ms, 3000 + lost_ms);
     assert_eq!(changes, [Change::Leave(2)]);
     assert_eq!(map.apply(Change::Leave(2)), Outcome::Changed);
@@ -322,8 +322,8 @@ fn new_process_has_time_to_request_a_lease() {
     let late = wait(&map, &mut leader, 1600, 1800);
     map.apply(Change::Down(2));
     leader.wants(&map, late);
-    metadata::tests::admit(&mut map, member(3));
-    metadata::tests::admit(&mut map, Member { incarnation: 21, ..member(2) });
+    metadata::samples::admit(&mut map, member(3));
+    metadata::samples::admit(&mut map, Member { incarnation: 21, ..member(2) });
     let changes = leader.wants(&map, late + MS);
     assert!(![2, 3].iter().any(|node| changes.contains(&Change::Down(*node))), "{changes:?}");
     // But not forever.

@@ -4,9 +4,9 @@
 //! means, so the others must have a majority without them. Voters are spread over zones, so that no zone has a
 //! majority of them if that can be avoided.
 
-use crate::cluster::metadata::{Metadata, NodeId};
-use crate::cluster::zones;
-use crate::ordered::{ColdSort, VecSet};
+use crate::metadata::{Metadata, NodeId};
+use crate::zones;
+use shoal_base::ordered::{ColdSort, VecSet};
 
 /// The maximum number of voters in a cluster.
 const VOTERS: usize = 5;

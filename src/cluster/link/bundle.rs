@@ -7,8 +7,8 @@
 //! Everything here is pure.
 
 use super::frame::{self, BUNDLE, Frame, HEADER, TooLarge};
-use crate::memory::aside;
 use bytes::{Buf, Bytes};
+use shoal_base::memory::aside;
 use std::ops::Range;
 
 /// The size of what precedes each request, in bytes.
@@ -106,7 +106,7 @@ impl Bundle {
     }
 
     /// Passes the requests up to the one that ends at `end` in the [bytes](Bundle::bytes).
-    pub(crate) fn pass(&mut self, end: usize) {
+    pub fn pass(&mut self, end: usize) {
         self.rest.advance(end);
     }
 

@@ -2,8 +2,8 @@
 
 use super::handshake::{self, ANSWER, CREDENTIALS, HELLO, MAGIC, PROOF, Requirement, Verdict};
 use super::{Identity, LinkError, Peer, Tls, Wire, wire};
-use crate::cluster::gateways::is_gateway;
-use crate::ordered::VecSet;
+use crate::gateways::is_gateway;
+use shoal_base::ordered::VecSet;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
@@ -12,15 +12,15 @@ use tokio::time::{Instant, timeout};
 /// A connection after its handshake. It begins a [`Link`](super::Link), or [continues](super::Steering) one.
 pub struct Connection {
     /// Its transport.
-    pub(crate) wire: Wire,
+    pub wire: Wire,
     /// The node at the other end.
-    pub(crate) peer: Peer,
+    pub peer: Peer,
     /// A random number that both sides know. A link is named after the connection that began it.
-    pub(crate) name: u64,
+    pub name: u64,
     /// Whether another node passes everything on.
-    pub(crate) is_relayed: bool,
+    pub is_relayed: bool,
     /// Whether this side has opened it.
-    pub(crate) is_ours: bool,
+    pub is_ours: bool,
     /// When its handshake began.
     pub(super) since: Instant,
     secret: Vec<u8>,
@@ -28,22 +28,22 @@ pub struct Connection {
 
 /// What protects a connection. It has no `Debug`, as it holds a secret.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Terms {
+pub struct Terms {
     /// The configured secret that both sides have proved; may be empty.
-    pub(crate) secret: Vec<u8>,
-    pub(crate) is_encrypted: bool,
+    pub secret: Vec<u8>,
+    pub is_encrypted: bool,
 }
 
 /// Whom the listening side accepts.
-pub(crate) struct Admission {
+pub struct Admission {
     /// Its identity with each secret or password that it takes.
-    pub(crate) identities: Vec<Identity>,
+    pub identities: Vec<Identity>,
     /// For peers that want TLS, if the identity does not.
-    pub(crate) optional_tls: Option<Tls>,
+    pub optional_tls: Option<Tls>,
     /// The members that need no TLS, even if the identity wants it.
-    pub(crate) plain_members: VecSet<u64>,
+    pub plain_members: VecSet<u64>,
     /// Whether gateways need none either.
-    pub(crate) takes_plain_gateways: bool,
+    pub takes_plain_gateways: bool,
 }
 
 impl Connection {
@@ -58,7 +58,7 @@ impl Connection {
 
     /// Sends `request` to the peer, which is to relay the connection, and performs the handshake with the node to
     /// which it passes everything on, within `limit`.
-    pub(crate) async fn extend(
+    pub async fn extend(
         mut self,
         request: &[u8],
         me: &Identity,
@@ -84,7 +84,7 @@ impl Connection {
     }
 
     /// [`Connection::accept`] for a node that takes more than one kind of peer.
-    pub(crate) async fn admit(
+    pub async fn admit(
         stream: TcpStream,
         admission: Admission,
         limit: Duration,
@@ -127,7 +127,7 @@ impl Connection {
         Connection { wire, peer, name, is_relayed: false, is_ours, since: Instant::now(), secret: Vec::new() }
     }
 
-    pub(crate) fn terms(&self) -> Terms {
+    pub fn terms(&self) -> Terms {
         Terms { secret: self.secret.clone(), is_encrypted: matches!(self.wire, Wire::Tls(_)) }
     }
 }

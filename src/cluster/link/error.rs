@@ -7,7 +7,7 @@ const WITHOUT_SECRET: &str = "only nodes of the same machine with the same requi
     default user lacks a right or clients need more than its password";
 
 /// Why a second process of one node is refused.
-pub(crate) const CLONED: &str = "another process already runs as the same node, so one dir is a copy of the other, as on a cloned machine";
+pub const CLONED: &str = "another process already runs as the same node, so one dir is a copy of the other, as on a cloned machine";
 
 /// The remedy for a peer that is too old.
 const UPGRADE_PATH: &str =

@@ -5,8 +5,8 @@
 //! Invariant: a decoded frame is removed from the input entirely; an incomplete one stays there entirely.
 
 use super::{LEAST_READ, READ};
-use crate::memory::aside;
 use bytes::{Buf, Bytes, BytesMut};
+use shoal_base::memory::aside;
 
 /// The size of a frame's header, in bytes.
 pub(crate) const HEADER: usize = 17;

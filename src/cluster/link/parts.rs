@@ -7,20 +7,20 @@
 
 use super::frame::{self, Frame, HEADER, PART, TooLarge};
 use super::pieces::{Payload, Pieces};
-use crate::memory::{For, aside};
 use bytes::{Buf, BufMut};
+use shoal_base::memory::{For, aside};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 /// Payloads from this size on are worth sending in parts.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
+pub const LARGE_BYTES: usize = 1 << 20;
 
 /// The size of a part, in bytes.
 pub(super) const PART_BYTES: usize = 256 << 10;
 
 /// The parts of a longer frame are copied. Shared ones keep all its memory until the peer's receipt, and a write to a value in
 /// it would copy that value.
-const MAX_SHARED_BYTES: usize = crate::memory::ALWAYS_ALLOWED;
+const MAX_SHARED_BYTES: usize = shoal_base::memory::ALWAYS_ALLOWED;
 
 /// How many large frames take turns. The receiver holds memory for each of them.
 const AT_ONCE: usize = 8;
@@ -142,7 +142,8 @@ impl Incoming {
 /// Room for the payload of a frame.
 fn allocate(kind: u8, length: usize) -> Result<Vec<u8>, TooLarge> {
     // A refusal ends the link, so a message may use most of the reserve.
-    let most = crate::memory::room(For::Replay).max(crate::memory::ALWAYS_ALLOWED).min(frame::limit(kind));
+    let most =
+        shoal_base::memory::room(For::Replay).max(shoal_base::memory::ALWAYS_ALLOWED).min(frame::limit(kind));
     let mut payload = Vec::new();
     if length > most || payload.try_reserve_exact(length).is_err() {
         return Err(TooLarge { kind, length });

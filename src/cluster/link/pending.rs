@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// Given the length of an answer that arrives, returns the error that takes its place if it is not to be kept.
-pub(crate) type Veto = fn(usize) -> Option<CallError>;
+pub type Veto = fn(usize) -> Option<CallError>;
 
 /// Whether an answer of so many `bytes`, which has come in one piece, is worth asking its [`Veto`].
 #[inline]
 pub(super) fn may_be_vetoed(bytes: usize) -> bool {
     /// Shorter answers do not read the node's counts, which other workers write.
     const LONG_BYTES: usize = 16 << 10;
-    crate::memory::is_pressed() || (bytes > LONG_BYTES && crate::memory::is_beyond_budget(bytes))
+    shoal_base::memory::is_pressed() || (bytes > LONG_BYTES && shoal_base::memory::is_beyond_budget(bytes))
 }
 
 /// The requests whose answers have not been taken.

@@ -1,8 +1,8 @@
 //! Bytes on their way out. Long runs are passed on by reference: from a replication stream or a stored value to the queue, from
 //! there to the socket, and to what is [kept](super::resume) for the peer. Short ones are copied, which costs less than an allocation.
 
-use crate::memory::aside;
 use bytes::{Buf, Bytes};
+use shoal_base::memory::aside;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
@@ -16,7 +16,7 @@ const REUSED_BYTES: RangeInclusive<usize> = 16 << 10..=2 * MAX_SPARE_BYTES;
 const MIN_SHARED_BYTES: usize = 16 << 10;
 
 /// The contents of a frame, some of which a link may send without a copy.
-pub(crate) trait Payload: Buf + Send + 'static {
+pub trait Payload: Buf + Send + 'static {
     /// The next [chunk](Buf::chunk), if it can be shared.
     fn shared_chunk(&self) -> Option<Bytes> {
         None

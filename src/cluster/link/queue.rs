@@ -29,13 +29,13 @@ use tokio::sync::Notify;
 pub struct Limits {
     /// The number of bytes that may be queued before requests have to wait. Larger frames are sent one at a
     /// time, once half of the queue is free.
-    pub(crate) queue: usize,
+    pub queue: usize,
     /// The number of requests that may be pending.
-    pub(crate) in_flight: usize,
+    pub in_flight: usize,
     /// After this much silence, the peer is pinged.
-    pub(crate) ping: Duration,
+    pub ping: Duration,
     /// After this much silence, the link ends. A peer whose thread is busy for that long counts as silent.
-    pub(crate) silence: Duration,
+    pub silence: Duration,
 }
 
 impl Default for Limits {
@@ -66,7 +66,7 @@ pub enum CallError {
 
 impl CallError {
     /// Whether it is certain that the peer did not carry the request out.
-    pub(crate) fn is_harmless(&self) -> bool {
+    pub fn is_harmless(&self) -> bool {
         !matches!(self, CallError::Unknown(_))
     }
 }
@@ -156,24 +156,24 @@ impl Sender {
     }
 
     /// The node at the other end.
-    pub(crate) fn peer(&self) -> &Peer {
+    pub fn peer(&self) -> &Peer {
         &self.shared.peer
     }
 
     /// Whether `other` is a sender for the same link.
-    pub(crate) fn is_same(&self, other: &Sender) -> bool {
+    pub fn is_same(&self, other: &Sender) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     /// Queues a request at once, in the order of the calls; the [`Reply`] yields the answer. `kind` must be
     /// below [`FIRST_OWN_KIND`]. Never fails with [`CallError::Unknown`] or [`CallError::Refused`].
-    pub(crate) fn try_request(&self, kind: u8, payload: &[u8]) -> Result<Reply, CallError> {
+    pub fn try_request(&self, kind: u8, payload: &[u8]) -> Result<Reply, CallError> {
         self.try_request_with(kind, payload.len(), |out| out.extend_from_slice(payload))
     }
 
     /// Queues a request like [`Sender::try_request`], with a payload of about `size` bytes that `fill`
     /// appends to the output. `fill` must only append, and runs under the link's lock.
-    pub(crate) fn try_request_with(
+    pub fn try_request_with(
         &self,
         kind: u8,
         size: usize,
@@ -187,7 +187,7 @@ impl Sender {
     /// Queues a request like [`Sender::try_request_with`], in one bundle with those before it that have the same `head`. The
     /// request must not be large, and the peer must know bundles.
     #[inline]
-    pub(crate) fn try_request_bundled(
+    pub fn try_request_bundled(
         &self,
         head: [&[u8]; 2],
         size: usize,
@@ -204,7 +204,7 @@ impl Sender {
 
     /// Queues a request like [`Sender::try_request`]. A large one is sent in parts, and later
     /// frames may overtake it.
-    pub(crate) fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
+    pub fn try_request_in_parts(&self, kind: u8, payload: Bytes) -> Result<Reply, CallError> {
         if payload.len() < LARGE_BYTES || payload.len() > frame::limit(kind) {
             return self.try_request(kind, &payload);
         }
@@ -213,7 +213,7 @@ impl Sender {
 
     /// Queues a bulk request without copying it, even if the queue is full: see [`Sender::has_room`]. If it is sent
     /// `in_parts`, later frames may overtake it.
-    pub(crate) fn force_request(&self, kind: u8, payload: Bytes, in_parts: bool) -> Result<Reply, CallError> {
+    pub fn force_request(&self, kind: u8, payload: Bytes, in_parts: bool) -> Result<Reply, CallError> {
         debug_assert!(kind >= frame::FIRST_BULK_KIND, "kind {kind} may be too large");
         self.begin_request(kind, None, None, |state, id| {
             if in_parts {
@@ -228,7 +228,7 @@ impl Sender {
     }
 
     /// Whether the queue has room for a request of `size` bytes.
-    pub(crate) fn has_room(&self, size: usize) -> bool {
+    pub fn has_room(&self, size: usize) -> bool {
         self.shared.check_room(&self.shared.state.lock(), size, true).is_ok()
     }
 
@@ -258,7 +258,7 @@ impl Sender {
     }
 
     /// Sends a request, waiting for space in the queue if necessary, and returns the answer.
-    pub(crate) async fn request(&self, kind: u8, payload: &[u8]) -> Result<Bytes, CallError> {
+    pub async fn request(&self, kind: u8, payload: &[u8]) -> Result<Bytes, CallError> {
         loop {
             match self.try_request(kind, payload) {
                 Ok(reply) => return reply.await,
@@ -269,7 +269,7 @@ impl Sender {
     }
 
     /// Queues a message without an answer; whether it arrives stays unknown.
-    pub(crate) fn try_send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
+    pub fn try_send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
         debug_assert!(kind < FIRST_OWN_KIND, "kind {kind} belongs to the link");
         let mut state = self.shared.state.lock();
         self.shared.check_room(&state, payload.len(), false)?;
@@ -281,7 +281,7 @@ impl Sender {
     }
 
     /// Queues a message without an answer, waiting for space in the queue if necessary.
-    pub(crate) async fn send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
+    pub async fn send(&self, kind: u8, payload: &[u8]) -> Result<(), CallError> {
         loop {
             match self.try_send(kind, payload) {
                 Err(CallError::Full) => self.room(payload.len(), false).await,
@@ -293,15 +293,15 @@ impl Sender {
     /// Answers the peer's request `id`; does nothing if `id` is 0 or the link has ended. Never waits: while
     /// unread answers pile up, no more of the peer's requests are handled. An answer that is too large for a
     /// frame is reported as lost, as by [`Sender::lose`].
-    pub(crate) fn reply(&self, id: u64, payload: &[u8]) {
+    pub fn reply(&self, id: u64, payload: &[u8]) {
         if payload.len() >= LARGE_BYTES {
-            return self.reply_from(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
+            return self.reply_from(id, shoal_base::memory::aside(|| Bytes::copy_from_slice(payload)));
         }
         self.reply_with(id, |out| out.extend_from_slice(payload));
     }
 
     /// Answers like [`Sender::reply`], without copying what `payload` can share, or a large one all at once.
-    pub(crate) fn reply_from(&self, id: u64, mut payload: impl Payload) {
+    pub fn reply_from(&self, id: u64, mut payload: impl Payload) {
         let len = payload.remaining();
         if len >= LARGE_BYTES {
             return self.reply_in_parts(id, payload);
@@ -309,7 +309,7 @@ impl Sender {
         let mut state = self.shared.state.lock();
         if id != 0 && state.closed.is_none() {
             state.bundle.close();
-            crate::memory::aside(|| frame::append_header(&mut state.out.tail, len, REPLY, id));
+            shoal_base::memory::aside(|| frame::append_header(&mut state.out.tail, len, REPLY, id));
             state.out.put(&mut payload, len);
             state.appended += (frame::HEADER + len) as u64;
             state.answers += (frame::HEADER + len) as u64;
@@ -321,23 +321,23 @@ impl Sender {
 
     /// [`Sender::reply`] for one of many answers that are ready at once. Beyond the first megabytes, other frames overtake them:
     /// acknowledgements must not wait for all.
-    pub(crate) fn reply_in_burst(&self, id: u64, payload: &[u8]) {
+    pub fn reply_in_burst(&self, id: u64, payload: &[u8]) {
         const MAX_AHEAD_BYTES: usize = 4 << 20;
         if payload.len() >= PART_BYTES / 16 && self.shared.answers_waiting() > MAX_AHEAD_BYTES {
-            self.reply_in_parts(id, crate::memory::aside(|| Bytes::copy_from_slice(payload)));
+            self.reply_in_parts(id, shoal_base::memory::aside(|| Bytes::copy_from_slice(payload)));
         } else {
             self.reply(id, payload);
         }
     }
 
     /// The bytes of the answers that wait to be sent, and of large requests.
-    pub(crate) fn unsent_bytes(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         let state = self.shared.state.lock();
         (state.answers - state.answers_written) as usize + state.large.bytes()
     }
 
     /// Ready once the link has written more than now, or has ended.
-    pub(crate) fn next_write(&self) -> impl Future<Output = ()> + use<> {
+    pub fn next_write(&self) -> impl Future<Output = ()> + use<> {
         let (shared, before) = (Arc::clone(&self.shared), self.shared.state.lock().written);
         async move {
             let notified = shared.room.notified();
@@ -365,24 +365,24 @@ impl Sender {
 
     /// Answers like [`Sender::reply`], with a payload that `fill` appends to the output. `fill` must only
     /// append, and runs under the link's lock.
-    pub(crate) fn reply_with(&self, id: u64, fill: impl FnOnce(&mut Vec<u8>)) {
+    pub fn reply_with(&self, id: u64, fill: impl FnOnce(&mut Vec<u8>)) {
         self.answer(REPLY, id, fill);
     }
 
     /// Tells the peer that its request `id` was not carried out, and why.
-    pub(crate) fn refuse(&self, id: u64, why: &str) {
+    pub fn refuse(&self, id: u64, why: &str) {
         self.answer(REFUSAL, id, |out| out.extend_from_slice(why.as_bytes()));
     }
 
     /// Tells the peer that the outcome of its request `id` is unknown and will stay so.
-    pub(crate) fn lose(&self, id: u64) {
+    pub fn lose(&self, id: u64) {
         self.answer(LOST, id, |_| {});
     }
 
     /// [Loses](Sender::lose) the requests `ids`, whatever they have been or will be answered. The link's task must have had
     /// no turn since the first of these answers.
     #[cold]
-    pub(crate) fn take_back(&self, ids: &[u64]) {
+    pub fn take_back(&self, ids: &[u64]) {
         let (lost, mut state) = (HashSet::<&u64>::from_iter(ids), self.shared.state.lock());
         state.bundle.close();
         state.out.unshare();
@@ -413,17 +413,17 @@ impl Sender {
     }
 
     /// Closes the link from this side: pending requests fail at once.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.shared.close(LinkError::Closed);
     }
 
     /// The reason why the link has ended; `None` if it has not.
-    pub(crate) fn closed(&self) -> Option<Arc<LinkError>> {
+    pub fn closed(&self) -> Option<Arc<LinkError>> {
         self.shared.state.lock().closed.clone()
     }
 
     /// Waits until the link has ended, and returns the reason.
-    pub(crate) async fn ended(&self) -> Arc<LinkError> {
+    pub async fn ended(&self) -> Arc<LinkError> {
         loop {
             // From here on, no notification is missed.
             let notified = self.shared.room.notified();
@@ -445,12 +445,12 @@ impl Sender {
     }
 
     /// What the link has carried.
-    pub(crate) fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> Traffic {
         self.shared.state.lock().meter.traffic
     }
 
     /// Counts the requests and answers that `send` queues as [chatter](super::traffic). For the thread of the link's task.
-    pub(crate) fn as_chatter<T>(&self, send: impl FnOnce() -> T) -> T {
+    pub fn as_chatter<T>(&self, send: impl FnOnce() -> T) -> T {
         let (work_bytes, work_requests) = {
             let state = self.shared.state.lock();
             (state.appended - state.meter.chatter_bytes, state.requests - state.meter.chatter_requests)
@@ -682,7 +682,7 @@ pub(super) struct Fetched {
 
 impl Reply {
     /// Has `veto` judge the answer.
-    pub(crate) fn with_veto(self, veto: Option<Veto>) -> Reply {
+    pub fn with_veto(self, veto: Option<Veto>) -> Reply {
         if let Some(slot) = self.slot {
             self.shared.state.lock().pending.slot(slot).veto = veto;
         }
@@ -690,13 +690,13 @@ impl Reply {
     }
 
     /// Another reply of the same link, which has failed with `error`.
-    pub(crate) fn failed(&self, error: CallError) -> Reply {
+    pub fn failed(&self, error: CallError) -> Reply {
         Reply { shared: Arc::clone(&self.shared), slot: None, answer: Some(Err(error)) }
     }
 
     /// Ready with the answer, which stays here.
     #[inline]
-    pub(crate) fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {
+    pub fn poll_ref(&mut self, cx: &mut Context<'_>) -> Poll<&Result<Bytes, CallError>> {
         if let Some(slot) = self.slot {
             let mut state = self.shared.state.lock();
             std::task::ready!(state.pending.slot(slot).poll(cx));
@@ -707,7 +707,7 @@ impl Reply {
 
     /// Takes the answer that [`Reply::poll_ref`] has shown, unless that is an error. Do not poll this reply afterwards.
     #[inline]
-    pub(crate) fn take(&mut self) -> Option<Bytes> {
+    pub fn take(&mut self) -> Option<Bytes> {
         self.answer.take_if(|answer| answer.is_ok())?.ok()
     }
 }

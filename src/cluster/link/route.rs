@@ -24,7 +24,7 @@ const UNAWAITED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How a link reaches its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     /// By a direct connection.
     Direct,
     /// By a direct connection on which the peer's machine confirms nothing at present.
@@ -35,7 +35,7 @@ pub(crate) enum Route {
 
 /// Gives a link other connections. Usable from any thread.
 #[derive(Clone)]
-pub(crate) struct Steering {
+pub struct Steering {
     pub(super) route: watch::Receiver<Route>,
     pub(super) terms: watch::Receiver<Terms>,
     pub(super) offers: mpsc::UnboundedSender<Connection>,
@@ -43,7 +43,7 @@ pub(crate) struct Steering {
 
 impl Steering {
     /// Waits until the route is not [`Route::Direct`]; `None` once the link has ended.
-    pub(crate) async fn trouble(&mut self) -> Option<Route> {
+    pub async fn trouble(&mut self) -> Option<Route> {
         let route = *self.route.wait_for(|route| *route != Route::Direct).await.ok()?;
         (!self.has_ended()).then_some(route)
     }
@@ -51,7 +51,7 @@ impl Steering {
     /// Has the link go on over `connection`, and returns its next route. On the connecting side, a relayed
     /// connection is dropped unless the link is still stalled. On the listening side, the name of the link must have
     /// been read.
-    pub(crate) async fn offer(&mut self, connection: Connection) -> Option<Route> {
+    pub async fn offer(&mut self, connection: Connection) -> Option<Route> {
         self.route.mark_unchanged();
         self.offers.send(connection).ok()?;
         self.route.changed().await.ok()?;
@@ -59,17 +59,17 @@ impl Steering {
     }
 
     /// The present route.
-    pub(crate) fn route(&self) -> Route {
+    pub fn route(&self) -> Route {
         *self.route.borrow()
     }
 
     /// The terms of the present connection.
-    pub(crate) fn terms(&self) -> Terms {
+    pub fn terms(&self) -> Terms {
         self.terms.borrow().clone()
     }
 
     /// Whether the link has ended.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.offers.is_closed()
     }
 }

@@ -656,7 +656,7 @@ fn expect_end(error: &LinkError, said: &[u8], vanish: bool) {
     }
 }
 
-/// Not a test: `cargo test --profile dist --lib link_speed -- --ignored --nocapture`.
+/// Not a test: `cargo test --profile dist -p shoal-cluster --lib link_speed -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn link_speed() {

@@ -5,16 +5,16 @@
 
 /// What one or more links have carried.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     /// The batches of frames that were written, and the reads that brought data.
-    pub(crate) sent: u64,
-    pub(crate) received: u64,
-    pub(crate) received_bytes: u64,
+    pub sent: u64,
+    pub received: u64,
+    pub received_bytes: u64,
     /// The batches with work in them, and the bytes of that work.
-    pub(crate) work_messages: u64,
-    pub(crate) work_bytes: u64,
+    pub work_messages: u64,
+    pub work_bytes: u64,
     /// Those of them that had a request.
-    pub(crate) round_trips: u64,
+    pub round_trips: u64,
 }
 
 impl std::ops::AddAssign for Traffic {

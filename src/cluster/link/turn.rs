@@ -3,7 +3,7 @@
 //! A message between nodes costs as much as some thirty requests: a system call at each end, a wake-up, cold caches. So what
 //! all the connections of a turn have for one peer leaves in one write, even if other tasks run in between, as scripts do.
 
-use crate::process::uptime_ns;
+use shoal_base::process::uptime_ns;
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Waker};
 
@@ -17,23 +17,23 @@ thread_local! {
 }
 
 /// The turn of this thread, which lasts until this is dropped. Whoever has it may wait only for tasks that are ready.
-pub(crate) struct WorkerTurn {
+pub struct WorkerTurn {
     began_ns: u64,
 }
 
 impl WorkerTurn {
-    pub(crate) fn begin() -> WorkerTurn {
+    pub fn begin() -> WorkerTurn {
         IS_OPEN.set(true);
         WorkerTurn { began_ns: uptime_ns() }
     }
 
     /// Whether other nodes have waited for long enough, so that it should end.
-    pub(crate) fn is_long(&self) -> bool {
+    pub fn is_long(&self) -> bool {
         uptime_ns() - self.began_ns > MAX_NS
     }
 
     /// Whether `task` has to keep what it has for other nodes. It is woken at the end of the turn then.
-    pub(crate) fn holds(task: &Context<'_>) -> bool {
+    pub fn holds(task: &Context<'_>) -> bool {
         if IS_OPEN.get() {
             HELD.with_borrow_mut(|held| {
                 if !held.iter().any(|other| other.will_wake(task.waker())) {

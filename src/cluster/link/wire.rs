@@ -1,7 +1,7 @@
 //! The transport of a link: a plain connection, or one encrypted by TLS.
 
-use crate::os;
-use crate::tls::{ServerName, TlsAcceptor, TlsConnector, TlsStream};
+use shoal_base::os;
+use shoal_base::tls::{ServerName, TlsAcceptor, TlsConnector, TlsStream};
 use socket2::SockRef;
 use std::io;
 use std::net::Ipv4Addr;
@@ -18,14 +18,14 @@ pub(super) const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Clone)]
 pub struct Tls {
     /// For links that other nodes open.
-    pub(crate) acceptor: TlsAcceptor,
+    pub acceptor: TlsAcceptor,
     /// For links that this node opens. It must not check the name in a certificate: nodes prove their
     /// identity in the link's own handshake.
-    pub(crate) connector: TlsConnector,
+    pub connector: TlsConnector,
 }
 
 /// A connection between nodes.
-pub(crate) enum Wire {
+pub enum Wire {
     /// An unencrypted connection.
     Plain(TcpStream),
     /// A connection encrypted by TLS.
@@ -36,7 +36,7 @@ pub(crate) enum Wire {
 
 impl Wire {
     /// Sets up the connecting side; encrypts if there is `tls`.
-    pub(crate) async fn connect(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
+    pub async fn connect(stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire> {
         let Some(tls) = tls else { return Ok(Wire::Plain(stream)) };
         let nobody = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         Ok(Wire::Tls(Box::new(tls.connector.connect(nobody, stream).await?.into())))
@@ -60,7 +60,7 @@ impl Wire {
     }
 
     /// Has the present thread's runtime watch the socket, in place of the one that has opened or accepted it.
-    pub(crate) fn adopt(&mut self) -> io::Result<()> {
+    pub fn adopt(&mut self) -> io::Result<()> {
         let stream = match self {
             Wire::Plain(stream) => stream,
             Wire::Tls(stream) => stream.get_mut().0,

@@ -1,11 +1,11 @@
 //! The changes of the metadata, and what each of them does.
 
 use super::{Assignment, Member, Metadata, NodeId, Period, Setting, Settings, Standing, raw};
-use crate::cluster::regions;
-use crate::cluster::search;
-use crate::ordered::VecSet;
+use crate::regions;
+use crate::search;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
+use shoal_base::ordered::VecSet;
 use std::cell::Cell;
 
 /// How many removed settings are remembered at most.
@@ -185,7 +185,7 @@ impl Change {
 }
 
 /// The approximate size of settings in bytes.
-pub(crate) fn size_of_settings(settings: &Settings) -> usize {
+pub fn size_of_settings(settings: &Settings) -> usize {
     settings.iter().map(|(_, value)| value.as_ref().map_or(0, Vec::len) + 64).sum()
 }
 
@@ -628,7 +628,7 @@ impl Metadata {
             };
         }
         // These only keep a node from bringing a removed user back from its own file.
-        let removed = || self.settings.besides_search().filter(|(_, value)| value.is_none());
+        let removed = || crate::search::besides_search(&self.settings).filter(|(_, value)| value.is_none());
         if removed().count() > MAX_REMOVED {
             for setting in Vec::from_iter(removed().map(|(setting, _)| setting.clone())) {
                 self.settings.remove(&setting);

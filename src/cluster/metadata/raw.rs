@@ -12,11 +12,11 @@ impl Serialize for Raw<'_> {
     }
 }
 
-pub(crate) fn write_bytes<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
+pub fn write_bytes<S: Serializer>(bytes: &[u8], out: S) -> Result<S::Ok, S::Error> {
     out.serialize_bytes(bytes)
 }
 
-pub(crate) fn read_bytes<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<u8>, D::Error> {
+pub fn read_bytes<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<u8>, D::Error> {
     <&[u8]>::deserialize(input).map(<[u8]>::to_vec)
 }
 

@@ -1,27 +1,6 @@
+use super::samples::{admit, member};
 use super::*;
-use crate::ordered::VecSet;
-
-/// A member for tests in this and other modules.
-pub(crate) fn member(id: NodeId) -> Member {
-    Member {
-        id,
-        incarnation: id * 100,
-        host: format!("node{id}"),
-        port: 6379,
-        tls_port: 0,
-        memcached_port: 11211,
-        cluster_port: 16379,
-        zone: String::new(),
-        witness: false,
-        standing: Standing::Up,
-    }
-}
-
-/// Admits a member, whatever process was known for it.
-pub(crate) fn admit(metadata: &mut Metadata, member: Member) -> Outcome {
-    let replaces = metadata.members.get(&member.id).map_or(0, |known| known.incarnation);
-    metadata.apply(Change::Admit { member, replaces })
-}
+use shoal_base::ordered::VecSet;
 
 fn two() -> Metadata {
     let mut metadata = Metadata::default();
@@ -88,12 +67,12 @@ fn first_data_node_gets_the_partitions_of_a_founding_witness() {
     let witness = Member { witness: true, ..member(1) };
     metadata.apply(Change::Found { cluster: 7, member: witness.clone(), copies: 2 });
     admit(&mut metadata, member(2));
-    let metadata = crate::cluster::plan::completed(metadata);
+    let metadata = crate::plan::completed(metadata);
     assert!((0..=u8::MAX).all(|partition| metadata.primary(partition) == Some(2)));
     // A node that restarts as a witness has nothing any more, either.
     let mut metadata = two();
     admit(&mut metadata, Member { incarnation: 101, ..witness });
-    assert_eq!(crate::cluster::plan::completed(metadata).primary(0), Some(2));
+    assert_eq!(crate::plan::completed(metadata).primary(0), Some(2));
 }
 
 #[test]

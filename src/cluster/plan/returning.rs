@@ -1,8 +1,8 @@
 //! The plan for nodes that are away: their copies are not made elsewhere at once, and they get their own partitions back.
 
 use super::{Planner, add};
-use crate::cluster::capacity::Capacity;
-use crate::cluster::metadata::{Assignment, Change, NodeId};
+use crate::capacity::Capacity;
+use crate::metadata::{Assignment, Change, NodeId};
 
 impl Planner<'_> {
     /// The number of copies of `partition` that nodes have or are being given, without those on nodes that are away.

@@ -1,18 +1,18 @@
 use super::*;
-use crate::cluster::metadata::{self, Member, PARTITIONS};
-use crate::ordered::VecSet;
+use crate::metadata::{self, Member, PARTITIONS};
+use shoal_base::ordered::VecSet;
 
 fn cluster(nodes: u64, copies: usize) -> Metadata {
     let mut metadata = Metadata::default();
     metadata.apply(Change::Found { cluster: 1, member: member(1, ""), copies });
     for id in 2..=nodes {
-        metadata::tests::admit(&mut metadata, member(id, ""));
+        metadata::samples::admit(&mut metadata, member(id, ""));
     }
     metadata
 }
 
 fn member(id: NodeId, zone: &str) -> Member {
-    Member { zone: zone.into(), ..metadata::tests::member(id) }
+    Member { zone: zone.into(), ..metadata::samples::member(id) }
 }
 
 /// Applies plans, and completes their copies and hand-overs, until nothing is left to do.
@@ -57,7 +57,7 @@ fn partitions_spread_over_those_who_join() {
         let mut metadata = cluster(nodes, copies);
         settle(&mut metadata);
         assert_even(&metadata, &(1..=nodes).collect::<Vec<_>>());
-        metadata::tests::admit(&mut metadata, member(nodes + 1, ""));
+        metadata::samples::admit(&mut metadata, member(nodes + 1, ""));
         settle(&mut metadata);
         assert_even(&metadata, &(1..=nodes + 1).collect::<Vec<_>>());
     }
@@ -110,9 +110,9 @@ fn a_drained_node_ends_empty() {
 #[test]
 fn copies_stand_in_different_zones_where_they_can() {
     let mut metadata = cluster(1, 2);
-    metadata::tests::admit(&mut metadata, member(1, "a"));
+    metadata::samples::admit(&mut metadata, member(1, "a"));
     for (id, zone) in [(2, "a"), (3, "b"), (4, "b")] {
-        metadata::tests::admit(&mut metadata, member(id, zone));
+        metadata::samples::admit(&mut metadata, member(id, zone));
     }
     settle(&mut metadata);
     let zone = |node: &NodeId| metadata.members[node].zone.clone();
@@ -135,7 +135,7 @@ fn lost_partitions_restart_only_after_a_timeout() {
 #[test]
 fn a_witness_is_given_nothing() {
     let mut metadata = cluster(2, 2);
-    metadata::tests::admit(&mut metadata, Member { witness: true, ..member(3, "") });
+    metadata::samples::admit(&mut metadata, Member { witness: true, ..member(3, "") });
     settle(&mut metadata);
     assert!(metadata.partitions.iter().all(|assignment| !assignment.involves(3)));
     assert_even(&metadata, &[1, 2]);
@@ -159,7 +159,7 @@ fn pinned_partitions_move_to_their_node_and_stay() {
         assert_eq!(metadata.apply(pin), Outcome::Unchanged);
         // A new node takes none of the pinned partitions; a drained node gives them away, and gets them back
         // afterwards.
-        metadata::tests::admit(&mut metadata, member(4, ""));
+        metadata::samples::admit(&mut metadata, member(4, ""));
         settle(&mut metadata);
         assert!(is_there(&metadata));
         metadata.apply(Change::Drain { node: 2, drain: true });
@@ -199,7 +199,7 @@ fn unavailable_partitions_do_not_block_other_copies() {
         metadata.apply(change);
     }
     let reborn = Member { incarnation: 77, ..member(2, "") };
-    metadata::tests::admit(&mut metadata, reborn);
+    metadata::samples::admit(&mut metadata, reborn);
     for change in plan(&metadata, &VecSet::new()) {
         metadata.apply(change);
     }
@@ -218,7 +218,7 @@ fn unavailable_partitions_do_not_block_other_copies() {
 fn joining_node_takes_its_share_in_few_ranges() {
     let mut metadata = cluster(1, 2);
     for (nodes, ranges) in [(2, 2), (3, 4), (4, 12)] {
-        metadata::tests::admit(&mut metadata, member(nodes, ""));
+        metadata::samples::admit(&mut metadata, member(nodes, ""));
         let (mut copies, mut hand_overs) = (0, 0);
         let mut before = 0;
         while metadata.version != before {
@@ -248,7 +248,7 @@ fn plans_end_however_long_each_copy_takes() {
         let mut metadata = cluster(rng.u64(1..nodes), copies);
         settle(&mut metadata);
         for id in metadata.members.len() as u64 + 1..=nodes {
-            metadata::tests::admit(&mut metadata, member(id, zones[rng.usize(..4)]));
+            metadata::samples::admit(&mut metadata, member(id, zones[rng.usize(..4)]));
         }
         let mut rounds = 0;
         loop {
@@ -325,7 +325,7 @@ fn copies_go_where_there_is_room() {
         Change::Set((0..=u8::MAX).map(|partition| shortage.setting(partition)).collect())
     };
     metadata.apply(short(&[4]));
-    (4..=5).for_each(|node| _ = metadata::tests::admit(&mut metadata, member(node, "")));
+    (4..=5).for_each(|node| _ = metadata::samples::admit(&mut metadata, member(node, "")));
     settle(&mut metadata);
     assert_even(&metadata, &[1, 2, 3, 5]);
     metadata.apply(short(&[]));
@@ -522,7 +522,7 @@ fn a_last_copy_does_not_wait_for_the_node_that_stops_with_it() {
 #[test]
 fn a_drain_does_not_wait_for_a_missing_node() {
     let mut metadata = completed(cluster(4, 3));
-    metadata::tests::admit(&mut metadata, member(5, ""));
+    metadata::samples::admit(&mut metadata, member(5, ""));
     metadata.apply(Change::Down(2));
     metadata.apply(Change::Drain { node: 3, drain: true });
     lead(&mut metadata, &[2], 1000);

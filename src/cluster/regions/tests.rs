@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::metadata::{Outcome, Refusal};
+use crate::metadata::{Outcome, Refusal};
 
 fn word(random: &mut fastrand::Rng, most: usize) -> Vec<u8> {
     (0..random.usize(..=most)).map(|_| random.choice(*b"ab:").unwrap()).collect()

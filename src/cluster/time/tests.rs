@@ -1,6 +1,6 @@
 use super::*;
-use crate::cluster::metadata::Change;
-use crate::cluster::metadata::tests::{admit, member};
+use crate::metadata::Change;
+use crate::metadata::samples::{admit, member};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600;

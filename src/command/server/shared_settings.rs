@@ -210,7 +210,7 @@ fn adopt_databases(state: &State, value: &[u8]) {
 
 /// The names and rules of the users among `settings`. A deleted one has no rules.
 fn users_in(settings: &Agreed) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-    settings.besides_search().filter_map(|(setting, rules)| match setting {
+    crate::cluster::search::besides_search(settings).filter_map(|(setting, rules)| match setting {
         Setting::User(name) => Some((&name[..], rules.as_deref())),
         _ => None,
     })
@@ -282,7 +282,7 @@ pub(crate) fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -
     if !adopt_directives(state, &of_upstream.collect::<Vec<_>>()) || !adopt_persistence(state, settings) {
         return false;
     }
-    for (setting, value) in settings.besides_search() {
+    for (setting, value) in crate::cluster::search::besides_search(settings) {
         match (setting, value) {
             (Setting::Directive(name), Some(value)) if name == config::id::DATABASES.name() => {
                 adopt_databases(state, value)
@@ -297,10 +297,11 @@ pub(crate) fn adopt(state: &State, before: Option<&Agreed>, settings: &Agreed) -
     }
     // This ends what `adopt_stored` has assumed.
     state.assume_compression(0);
-    let libraries = settings.besides_search().filter_map(|(setting, code)| match setting {
-        Setting::Library(name) => Some((&**name, code.as_deref()?)),
-        _ => None,
-    });
+    let libraries =
+        crate::cluster::search::besides_search(settings).filter_map(|(setting, code)| match setting {
+            Setting::Library(name) => Some((&**name, code.as_deref()?)),
+            _ => None,
+        });
     function::adopt(state, &mut Clock::new(), libraries.collect_tree())
         && script::adopt_flush(state, before, settings)
 }

@@ -4,7 +4,7 @@ mod large;
 mod transactions;
 
 use super::*;
-use crate::cluster::metadata::tests::member;
+use crate::cluster::metadata::samples::member;
 use crate::cluster::metadata::{self, Change, Metadata};
 use crate::command::memcache;
 use crate::config::{Config, notify};
@@ -544,7 +544,7 @@ fn a_late_record_is_told_from_one_that_does_not_fit() {
 fn a_replica_promoted_while_it_is_refilled_has_what_it_had() {
     let replica = node(Role::Replica, None);
     let mut map = Metadata::clone(&replica.cluster.map());
-    metadata::tests::admit(&mut map, member(2));
+    metadata::samples::admit(&mut map, member(2));
     map.partitions[7].in_sync = vec![2, 1];
     replica.cluster.publish(Arc::new(map.clone()));
     let put = |payload: &[u8]| {
@@ -633,7 +633,7 @@ fn replicas_give_each_other_what_they_lack() {
     let mut map = Metadata::default();
     map.apply(Change::Found { cluster: 1, member: member(9), copies: 4 });
     for node in 1..4 {
-        metadata::tests::admit(&mut map, member(node));
+        metadata::samples::admit(&mut map, member(node));
     }
     map.partitions[7].in_sync = vec![9, 1, 2, 3];
     let epoch = map.partitions[7].epoch;

@@ -76,7 +76,7 @@ impl Choice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::tests::member;
+    use crate::cluster::metadata::samples::member;
 
     fn map() -> Metadata {
         let mut map = Metadata::default();

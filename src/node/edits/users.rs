@@ -119,7 +119,7 @@ fn void_origins(map: &Metadata) -> Settings {
 
 /// The names and the rules of the cluster's users.
 fn agreed(map: &Metadata) -> impl Iterator<Item = (&[u8], &[u8])> {
-    map.settings.besides_search().filter_map(|entry| match entry {
+    crate::cluster::search::besides_search(&map.settings).filter_map(|entry| match entry {
         (Setting::User(name), Some(rules)) if name != DEFAULT => Some((&name[..], &rules[..])),
         _ => None,
     })

@@ -12,7 +12,7 @@ use crate::store::entry::{Entry, Extras, Payload};
 const MS: u64 = 1_000_000;
 
 fn member(id: NodeId) -> Member {
-    Member { incarnation: id * 10, ..metadata::tests::member(id) }
+    Member { incarnation: id * 10, ..metadata::samples::member(id) }
 }
 
 /// Node 1, which founded the cluster of nodes 1 and 2.
@@ -27,7 +27,7 @@ impl Fixture {
     fn new() -> Fixture {
         let mut map = Metadata::default();
         map.apply(Change::Found { cluster: 1, member: member(1), copies: 2 });
-        metadata::tests::admit(&mut map, member(2));
+        metadata::samples::admit(&mut map, member(2));
         let mut config = Config::default();
         config.set("save", "").unwrap();
         let state = State::new(config, 1, Catalogue::default());
@@ -483,7 +483,7 @@ fn a_partition_is_handed_over_between_transactions() {
 #[test]
 fn keys_without_replicas_are_sent_again_if_another_node_is_to_take_over() {
     let mut node = Fixture::new();
-    metadata::tests::admit(&mut node.map, member(3));
+    metadata::samples::admit(&mut node.map, member(3));
     let cache = metadata::Setting::Directive("cache".into());
     node.apply(Change::Set(vec![(cache, Some(b"pages db=0 replicated=no".to_vec()))]));
     let epoch = node.copy_first(3);
@@ -689,7 +689,7 @@ fn a_move_includes_tombstones() {
 #[test]
 fn no_catch_up_goes_on_during_a_hand_over() {
     let mut node = Fixture::new();
-    metadata::tests::admit(&mut node.map, member(3));
+    metadata::samples::admit(&mut node.map, member(3));
     let epoch = node.copy_first(3);
     node.apply(Change::AddCopy { partition: 3, epoch, node: 3 });
     node.apply(Change::HandOver { partition: 3, epoch, to: Some(2) });

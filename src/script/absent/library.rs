@@ -6,36 +6,36 @@ use super::{Compiled, Host, Vm};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) struct Function {
-    pub(crate) name: String,
-    pub(crate) description: Option<Vec<u8>>,
-    pub(crate) flags: ScriptFlags,
+pub struct Function {
+    pub name: String,
+    pub description: Option<Vec<u8>>,
+    pub flags: ScriptFlags,
     function: Compiled,
 }
 
 impl Function {
-    pub(crate) fn function(&self) -> &Compiled {
+    pub fn function(&self) -> &Compiled {
         &self.function
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Library {
-    pub(crate) code: Box<[u8]>,
-    pub(crate) functions: BTreeMap<String, Function>,
-    pub(crate) stateful: Option<Arc<Stateful>>,
+pub struct Library {
+    pub code: Box<[u8]>,
+    pub functions: BTreeMap<String, Function>,
+    pub stateful: Option<Arc<Stateful>>,
 }
 
 /// All libraries.
 #[derive(Default)]
-pub(crate) struct Libraries {
+pub struct Libraries {
     vm: Vm,
     all: BTreeMap<String, Library>,
 }
 
 impl Libraries {
     /// Keeps a library that a server with Lua has accepted, and returns its name.
-    pub(crate) fn load(&mut self, _: &mut dyn Host, source: &[u8], replace: bool) -> Result<String, String> {
+    pub fn load(&mut self, _: &mut dyn Host, source: &[u8], replace: bool) -> Result<String, String> {
         let (name, _) = library_name(source)?;
         if !replace && self.all.contains_key(&name) {
             return Err(format!("ERR Library '{name}' already exists"));
@@ -44,33 +44,33 @@ impl Libraries {
         Ok(name)
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> bool {
+    pub fn remove(&mut self, name: &str) -> bool {
         self.all.remove(name).is_some()
     }
 
-    pub(crate) fn all(&self) -> &BTreeMap<String, Library> {
+    pub fn all(&self) -> &BTreeMap<String, Library> {
         &self.all
     }
 
-    pub(crate) fn find(&self, _: &str) -> Option<&Function> {
+    pub fn find(&self, _: &str) -> Option<&Function> {
         None
     }
 
-    pub(crate) fn library_of(&self, _: &str) -> Option<&Library> {
+    pub fn library_of(&self, _: &str) -> Option<&Library> {
         None
     }
 
-    pub(crate) fn inherit(&mut self, _: &Libraries) {}
+    pub fn inherit(&mut self, _: &Libraries) {}
 
-    pub(crate) fn vm(&self) -> &Vm {
+    pub fn vm(&self) -> &Vm {
         &self.vm
     }
 
-    pub(crate) fn functions(&self) -> usize {
+    pub fn functions(&self) -> usize {
         0
     }
 
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.all.values().map(|library| library.code.len() + size_of::<Library>()).sum()
     }
 }

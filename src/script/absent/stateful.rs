@@ -5,33 +5,33 @@ use parking_lot::MutexGuard;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-pub(crate) struct Stateful(Infallible);
+pub struct Stateful(Infallible);
 
 impl Stateful {
-    pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Libraries>> {
+    pub fn machine(&self) -> MutexGuard<'_, Option<Libraries>> {
         match self.0 {}
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Loans(());
+pub struct Loans(());
 
 impl Loans {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         true
     }
 
-    pub(crate) fn contains(&self, library: &Arc<Stateful>) -> bool {
+    pub fn contains(&self, library: &Arc<Stateful>) -> bool {
         match library.0 {}
     }
 
-    pub(crate) fn borrow(&mut self, library: &Arc<Stateful>) -> bool {
+    pub fn borrow(&mut self, library: &Arc<Stateful>) -> bool {
         match library.0 {}
     }
 
-    pub(crate) fn save_last(&mut self) -> bool {
+    pub fn save_last(&mut self) -> bool {
         true
     }
 
-    pub(crate) fn keep(&mut self) {}
+    pub fn keep(&mut self) {}
 }

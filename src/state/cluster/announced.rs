@@ -174,3 +174,16 @@ impl Addresses<'_> {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_announced_directive_has_the_name_of_another_key() {
+        for id in TOLD {
+            let key = Key::Announced { directive: id.name(), node: 26 };
+            assert_eq!(Key::of(&key.setting()), Some(key));
+        }
+    }
+}

@@ -277,7 +277,7 @@ impl Senders {
 pub(crate) mod tests {
     use super::*;
     use crate::cluster::metadata::Change;
-    use crate::cluster::metadata::tests::member;
+    use crate::cluster::metadata::samples::member;
 
     /// Far longer than anything is kept by the clock, in ns.
     pub(crate) const YEAR_NS: u64 = 365 * 86_400 * 1_000_000_000;

@@ -290,7 +290,7 @@ impl Learning {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use super::*;
-    use crate::store::compression::tests::record;
+    use crate::store::compression::samples::record;
 
     struct Database {
         learning: Learning,

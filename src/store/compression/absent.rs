@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(crate) struct Dictionary;
+pub struct Dictionary;
 
 impl Dictionary {
     pub(super) fn decompress(&self, _: &[u8], _: usize) -> Vec<u8> {
@@ -12,18 +12,18 @@ impl Dictionary {
 }
 
 #[derive(Default)]
-pub(crate) struct Encoder(Arc<Dictionary>);
+pub struct Encoder(Arc<Dictionary>);
 
 impl Encoder {
-    pub(crate) fn train(_: &[u8], _: &[usize], _: usize) -> Option<Encoder> {
+    pub fn train(_: &[u8], _: &[usize], _: usize) -> Option<Encoder> {
         None
     }
 
-    pub(crate) fn knows(&self, _: u32) -> bool {
+    pub fn knows(&self, _: u32) -> bool {
         false
     }
 
-    pub(crate) fn dictionary(&self) -> &Arc<Dictionary> {
+    pub fn dictionary(&self) -> &Arc<Dictionary> {
         &self.0
     }
 

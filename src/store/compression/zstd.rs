@@ -1,6 +1,6 @@
 //! The calls of the zstd library.
 
-use crate::memory::aside;
+use shoal_base::memory::aside;
 use std::cell::RefCell;
 use std::sync::Arc;
 use zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, zstd_sys};
@@ -30,7 +30,7 @@ thread_local! {
 
 /// What it takes to read compressed strings, each of which owns a share of it. The default one is empty.
 #[derive(Default)]
-pub(crate) struct Dictionary(Option<DDict<'static>>);
+pub struct Dictionary(Option<DDict<'static>>);
 
 impl Dictionary {
     /// The `len` bytes of a `frame` that an [`Encoder`] has made with this dictionary.
@@ -47,7 +47,7 @@ impl Dictionary {
 
 /// What it takes to compress strings with a dictionary.
 #[derive(Default)]
-pub(crate) struct Encoder {
+pub struct Encoder {
     tables: Option<CDict<'static>>,
     dictionary: Arc<Dictionary>,
     /// A Bloom filter of the dictionary's grams, with a byte for each.
@@ -57,7 +57,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Learns a dictionary of at most `size` bytes from `samples` that lie one after another and have these `lens`; `None` if they are
     /// too few. It takes about 0.1 s per MB.
-    pub(crate) fn train(samples: &[u8], lens: &[usize], size: usize) -> Option<Encoder> {
+    pub fn train(samples: &[u8], lens: &[usize], size: usize) -> Option<Encoder> {
         assert_eq!(lens.iter().sum::<usize>(), samples.len());
         let mut content = vec![0u8; size];
         let mut parameters = zstd_sys::ZDICT_fastCover_params_t {
@@ -95,12 +95,12 @@ impl Encoder {
     }
 
     /// Whether its dictionary has this [`gram`](super::grams). For one in eight that it lacks, this is true too.
-    pub(crate) fn knows(&self, gram: u32) -> bool {
+    pub fn knows(&self, gram: u32) -> bool {
         let (byte, bit) = place(gram, self.known.len());
         self.known.get(byte).is_some_and(|byte| byte & bit != 0)
     }
 
-    pub(crate) fn dictionary(&self) -> &Arc<Dictionary> {
+    pub fn dictionary(&self) -> &Arc<Dictionary> {
         &self.dictionary
     }
 

@@ -2,22 +2,22 @@
 
 use super::Db;
 use super::index::{Index, Query};
-use crate::store::attachment::{Attachment, Lock, Tags};
-use crate::store::entry::Entry;
+use crate::attachment::{Attachment, Lock, Tags};
+use crate::entry::Entry;
 
 impl Db {
     /// Number of keys, including expired ones: the entries that are no placeholders.
-    pub(crate) fn key_count(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.len() - self.placeholders()
     }
 
     /// Number of entries that only hold the lock of a missing key.
-    pub(crate) fn placeholders(&self) -> usize {
+    pub fn placeholders(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.placeholders)
     }
 
     /// The entry that holds the lock of `key`, if that key is missing; `h` is its hash.
-    pub(crate) fn placeholder(&self, h: u32, key: &[u8]) -> Option<&Entry> {
+    pub fn placeholder(&self, h: u32, key: &[u8]) -> Option<&Entry> {
         if self.placeholders() == 0 {
             return None;
         }
@@ -25,22 +25,22 @@ impl Db {
     }
 
     /// Number of sessions of the State Server, which are never evicted.
-    pub(crate) fn sessions(&self) -> usize {
+    pub fn sessions(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.sessions)
     }
 
     /// Number of records in the index of tags: one for each tag of each key.
-    pub(crate) fn tag_records(&self) -> usize {
+    pub fn tag_records(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.tag_records())
     }
 
     /// Estimated size of the index of tags and locks, in bytes.
-    pub(crate) fn index_bytes(&self) -> usize {
+    pub fn index_bytes(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.bytes())
     }
 
     /// Replaces the tags and the lock of `key`; returns false if it has no entry.
-    pub(crate) fn set_attachment(&mut self, h: u32, key: &[u8], new: Attachment, now_ms: i64) -> bool {
+    pub fn set_attachment(&mut self, h: u32, key: &[u8], new: Attachment, now_ms: i64) -> bool {
         self.preserve_all_but_value(h);
         self.lend_key(h, key);
         let Some(entry) = self.table.find_hashed_mut(h, key) else { return false };
@@ -54,14 +54,14 @@ impl Db {
     }
 
     /// Sets or removes the lock of `key`, if that has an entry.
-    pub(crate) fn set_lock(&mut self, h: u32, key: &[u8], lock: Option<Lock>, now_ms: i64) {
+    pub fn set_lock(&mut self, h: u32, key: &[u8], lock: Option<Lock>, now_ms: i64) {
         if let Some(tags) = self.find(h, key).map(|entry| entry.attachment().tags.owned()) {
             self.set_attachment(h, key, Attachment { lock, tags: tags.as_tags() }, now_ms);
         }
     }
 
     /// The entries that have locks, with these; the one that runs out first comes first.
-    pub(crate) fn locks(&self) -> impl Iterator<Item = (&Entry, Lock)> {
+    pub fn locks(&self) -> impl Iterator<Item = (&Entry, Lock)> {
         self.index.iter().flat_map(|index| index.locks()).flat_map(move |(until_ms, h)| {
             let locked = self.table.with_hash(h).filter_map(|entry| Some((entry, entry.attachment().lock?)));
             locked.filter(move |(_, lock)| lock.until_ms == until_ms)
@@ -71,7 +71,7 @@ impl Db {
     /// Visits the entries that match `query`, expired ones too, from `cursor` on, and returns the next cursor, which
     /// is 0 at the end. Each step takes something from `budget`, until that is used up. An entry that matches all the
     /// time is visited exactly once.
-    pub(crate) fn scan_tagged(
+    pub fn scan_tagged(
         &self,
         query: &Query,
         cursor: u64,
@@ -97,9 +97,9 @@ impl Db {
     }
 
     /// Whether the index is the one that the entries make.
-    #[cfg(test)]
-    pub(crate) fn has_exact_index(&self) -> bool {
-        use crate::store::{hasher::hash, table::Keyed};
+    #[cfg(any(test, feature = "testing"))]
+    pub fn has_exact_index(&self) -> bool {
+        use crate::{hasher::hash, table::Keyed};
         let mut built = None;
         for entry in self.iter().filter(|entry| entry.is_attached()) {
             Index::update(&mut built, hash(entry.key()), Attachment::NONE, entry.attachment());

@@ -8,9 +8,9 @@
 
 use super::Db;
 use super::meter::Weights;
-use crate::store::entry::Entry;
-use crate::store::hasher::hash;
-use crate::store::table::Keyed;
+use crate::entry::Entry;
+use crate::hasher::hash;
+use crate::table::Keyed;
 use hashbrown::HashMap;
 
 /// A key is hot from so many uses within [`HEAT_MS`] on. Decompressing and compressing it again costs about as many reads.
@@ -25,14 +25,14 @@ const LOOK_BYTES: usize = 16;
 
 /// The compressed strings of a database.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Savings {
-    pub(crate) keys: usize,
+pub struct Savings {
+    pub keys: usize,
     /// How much more memory they would take if they were plain.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// What a database needs of its node to compress.
-pub(crate) trait Compressor {
+pub trait Compressor {
     /// Compresses the string of `entry`, unless it has the present dictionary or does not shrink. Later dictionaries learn only
     /// from those that are `new`, or the hot ones would shape them.
     fn compress(&self, entry: &mut Entry, is_new: bool);
@@ -78,12 +78,12 @@ impl Compressing {
 
 impl Db {
     /// What compression saves, apart from the change of an entry that is still lent.
-    pub(crate) fn savings(&self) -> Savings {
+    pub fn savings(&self) -> Savings {
         self.meter.as_ref().map_or_else(Savings::default, |meter| meter.savings)
     }
 
     /// The memory of the strings that are plain because they are hot.
-    pub(crate) fn hot_bytes(&self) -> usize {
+    pub fn hot_bytes(&self) -> usize {
         self.meter.as_ref().and_then(|meter| meter.compressing.as_ref()).map_or(0, |own| own.hot_bytes)
     }
 
@@ -93,7 +93,7 @@ impl Db {
 
     /// Has the database compress from now on, and begins a sweep unless it has had the one with this `number`. Returns whether it
     /// has not compressed so far.
-    pub(crate) fn follow_sweep(&mut self, number: u64) -> bool {
+    pub fn follow_sweep(&mut self, number: u64) -> bool {
         self.begin_to_meter();
         let Some(meter) = &mut self.meter else { return false };
         let is_new = meter.compressing.is_none();
@@ -105,7 +105,7 @@ impl Db {
     }
 
     /// Has the database compress no further strings. Those that it has stay as they are, and are still counted.
-    pub(crate) fn stop_compressing(&mut self) {
+    pub fn stop_compressing(&mut self) {
         self.begin_to_meter();
         self.take_back();
         if let Some(meter) = &mut self.meter {
@@ -114,7 +114,7 @@ impl Db {
     }
 
     /// Compresses the strings that have been written since the last call, unless they are hot.
-    pub(crate) fn compress_written(&mut self, compressor: &impl Compressor) {
+    pub fn compress_written(&mut self, compressor: &impl Compressor) {
         self.take_back();
         let Some(own) = self.compressing() else { return };
         let mut written = std::mem::take(&mut own.written);
@@ -130,14 +130,14 @@ impl Db {
     }
 
     /// Counts a read of the compressed string with key hash `h`, and makes it plain if it has become hot.
-    pub(crate) fn note_compressed_read(&mut self, h: u32, compressor: &impl Compressor) {
+    pub fn note_compressed_read(&mut self, h: u32, compressor: &impl Compressor) {
         if self.use_key(h, compressor) {
             self.decompress(h);
         }
     }
 
     /// Makes the string with key hash `h` plain.
-    pub(crate) fn decompress(&mut self, h: u32) {
+    pub fn decompress(&mut self, h: u32) {
         self.reshape(h, Entry::decompress);
     }
 
@@ -164,7 +164,7 @@ impl Db {
     }
 
     /// Compresses the strings that have been hot for long enough, or `all` hot ones. Call this several times a second.
-    pub(crate) fn cool_down(&mut self, all: bool, compressor: &impl Compressor) {
+    pub fn cool_down(&mut self, all: bool, compressor: &impl Compressor) {
         let Some(own) = self.compressing() else { return };
         let now_ms = compressor.now_ms();
         if !all && now_ms.abs_diff(own.cooled_ms) < HEAT_MS as u64 {
@@ -181,7 +181,7 @@ impl Db {
     }
 
     /// Goes on with the sweep for about so many `bytes` of strings; returns whether it is complete.
-    pub(crate) fn sweep(&mut self, bytes: usize, compressor: &impl Compressor) -> bool {
+    pub fn sweep(&mut self, bytes: usize, compressor: &impl Compressor) -> bool {
         let Some(cursor) = self.compressing().and_then(|own| own.cursor) else { return true };
         let (hashes, next) = self.strings_from(cursor, bytes);
         for h in hashes {
@@ -196,7 +196,7 @@ impl Db {
     }
 
     /// Makes about so many `bytes` of strings plain from the `cursor` of a scan on, and returns the next cursor.
-    pub(crate) fn decompress_some(&mut self, cursor: u64, bytes: usize) -> u64 {
+    pub fn decompress_some(&mut self, cursor: u64, bytes: usize) -> u64 {
         let (hashes, next) = self.strings_from(cursor, bytes);
         hashes.into_iter().for_each(|h| self.decompress(h));
         next
@@ -229,9 +229,9 @@ impl Db {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use super::*;
-    use crate::store::compression::tests::record;
-    use crate::store::compression::{Encoder, Frame};
-    use crate::store::entry::{Extras, Payload};
+    use crate::compression::samples::record;
+    use crate::compression::{Encoder, Frame};
+    use crate::entry::{Extras, Payload};
     use std::cell::Cell;
 
     #[derive(Default)]

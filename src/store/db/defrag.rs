@@ -4,13 +4,13 @@
 //! does the pruning of the wheel; segments are merged only when none of them does.
 
 use super::Db;
-use crate::store::defrag::{Mover, Position};
-use crate::store::hasher::hash;
-use crate::store::table::Keyed;
+use crate::defrag::{Mover, Position};
+use crate::hasher::hash;
+use crate::table::Keyed;
 
 /// How far the visit of a database has come.
 #[derive(Default)]
-pub(crate) struct Visit {
+pub struct Visit {
     at: Position,
     /// The collection that was too large for the last step.
     open: Option<Open>,
@@ -29,7 +29,7 @@ struct Open {
 
 impl Db {
     /// Takes a step of the `visit`; returns whether that is done.
-    pub(crate) fn defragment(&mut self, visit: &mut Visit, mover: &mut Mover) -> bool {
+    pub fn defragment(&mut self, visit: &mut Visit, mover: &mut Mover) -> bool {
         self.take_back();
         let Visit { at, open, search, remains } = visit;
         self.finish_open(open, mover);

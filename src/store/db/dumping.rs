@@ -4,15 +4,15 @@
 //! first, as for a snapshot ([`Db::preserve`]).
 
 use super::Db;
-use crate::memory::{self, For, aside};
-use crate::store::entry::{Entry, ValueRef};
-use crate::store::rdb::Dump;
-use crate::store::table::Table;
+use crate::entry::{Entry, ValueRef};
+use crate::rdb::Dump;
+use crate::table::Table;
 use parking_lot::Mutex;
+use shoal_base::memory::{self, For, aside};
 use std::sync::{Arc, Weak};
 
 /// The payload of a value, as far as it has been written.
-pub(crate) struct Dumping {
+pub struct Dumping {
     /// `None` once it has ended.
     dump: Option<Dump>,
     /// `None` if they would exceed the memory of a request.
@@ -38,7 +38,7 @@ impl Dumping {
     }
 
     /// Dumps `value` without a pause.
-    pub(crate) fn at_once(value: ValueRef<'_>) -> Dumping {
+    pub fn at_once(value: ValueRef<'_>) -> Dumping {
         let mut dumping = Dumping::of(value);
         while !dumping.has_ended() {
             dumping.step(value);
@@ -46,12 +46,12 @@ impl Dumping {
         dumping
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.dump.is_none()
     }
 
     /// Takes the parts of the payload; `None` if there was no room for them.
-    pub(crate) fn take_parts(&mut self) -> Option<Vec<Vec<u8>>> {
+    pub fn take_parts(&mut self) -> Option<Vec<Vec<u8>>> {
         debug_assert!(self.has_ended());
         self.parts.take()
     }
@@ -99,7 +99,7 @@ impl Listed {
 
 impl Db {
     /// Begins to dump the value of `key`, whose hash is `h`; `None` if there is none, or a write has to go first.
-    pub(crate) fn begin_dump(&mut self, h: u32, key: &[u8]) -> Option<Arc<Mutex<Dumping>>> {
+    pub fn begin_dump(&mut self, h: u32, key: &[u8]) -> Option<Arc<Mutex<Dumping>>> {
         let dumping = Arc::new(Mutex::new(Dumping::of(self.find(h, key)?.value())));
         let Dumps(all) = &mut **self.dumps.get_or_insert_default();
         all.retain(|listed| listed.dumping.strong_count() > 0);
@@ -112,7 +112,7 @@ impl Db {
     }
 
     /// Takes a step of `dumping`; false if it has ended before, or was begun in another table.
-    pub(crate) fn dump_some(&mut self, dumping: &Arc<Mutex<Dumping>>) -> bool {
+    pub fn dump_some(&mut self, dumping: &Arc<Mutex<Dumping>>) -> bool {
         self.step_dump(|listed| listed.dumping.as_ptr() == Arc::as_ptr(dumping))
     }
 

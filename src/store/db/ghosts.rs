@@ -28,7 +28,7 @@ fn fingerprint(h: u32) -> u16 {
 
 impl Db {
     /// Remembers `number`, which is below 8, for the evicted key with hash `h`.
-    pub(crate) fn add_ghost(&mut self, h: u32, number: u8) {
+    pub fn add_ghost(&mut self, h: u32, number: u8) {
         debug_assert!(number >> NUMBER_BITS == 0);
         let len = self.len();
         if len == 0 {
@@ -41,7 +41,7 @@ impl Db {
     }
 
     /// Forgets the ghost of the key with hash `h`, and returns its number.
-    pub(crate) fn take_ghost(&mut self, h: u32) -> Option<u8> {
+    pub fn take_ghost(&mut self, h: u32) -> Option<u8> {
         let bucket = self.ghosts.as_mut()?.bucket(h);
         let at = bucket.iter().position(|ghost| (ghost ^ fingerprint(h)) >> NUMBER_BITS == 0)?;
         let number = (std::mem::take(&mut bucket[at]) ^ fingerprint(h)) as u8;
@@ -65,8 +65,8 @@ impl Db {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::entry::{Extras, Payload};
-    use crate::store::hasher::hash;
+    use crate::entry::{Extras, Payload};
+    use crate::hasher::hash;
 
     #[test]
     fn recent_ghosts_are_found_once_and_their_memory_follows_the_entries() {

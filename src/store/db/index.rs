@@ -7,9 +7,9 @@
 //! Invariant: the records count exactly the tags and the locks of the entries in the table. A database that has
 //! neither has no index.
 
-use crate::store::attachment::{Attachment, Sorted, TagLimit, Tags, sorted};
-use crate::store::defrag::Mover;
-use crate::store::hasher::hash;
+use crate::attachment::{Attachment, Sorted, TagLimit, Tags, sorted};
+use crate::defrag::Mover;
+use crate::hasher::hash;
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,7 +20,7 @@ const TAG_RECORD_BYTES: usize = 20;
 const LOCK_RECORD_BYTES: usize = 34;
 
 /// Which keys a request on tags concerns.
-pub(crate) struct Query<'a> {
+pub struct Query<'a> {
     needs_all: bool,
     tags: Sorted<'a>,
     hashes: SmallVec<[u32; 4]>,
@@ -28,7 +28,7 @@ pub(crate) struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// The keys that have any of `tags`, or all of them. There must be at least one.
-    pub(crate) fn new(
+    pub fn new(
         needs_all: bool,
         tags: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<Query<'a>, TagLimit> {
@@ -38,12 +38,12 @@ impl<'a> Query<'a> {
     }
 
     /// The number of its tags.
-    pub(crate) fn tag_count(&self) -> usize {
+    pub fn tag_count(&self) -> usize {
         self.tags.len()
     }
 
     /// Whether it concerns a key with these `tags`.
-    pub(crate) fn matches(&self, tags: Tags) -> bool {
+    pub fn matches(&self, tags: Tags) -> bool {
         let mut common = tags.iter().filter(|tag| self.tags.binary_search(tag).is_ok());
         if self.needs_all { common.count() == self.tags.len() } else { common.next().is_some() }
     }

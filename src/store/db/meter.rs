@@ -12,9 +12,9 @@
 
 use super::Db;
 use super::compression::{Compressing, Savings};
-use crate::store::entry::Entry;
-use crate::store::hasher::hash;
-use crate::store::table::{BYTES_PER_ITEM, Keyed, Place};
+use crate::entry::Entry;
+use crate::hasher::hash;
+use crate::table::{BYTES_PER_ITEM, Keyed, Place};
 
 /// The size of a record in the timing wheel.
 const BYTES_PER_EXPIRY: usize = 4;
@@ -83,7 +83,7 @@ impl Meter {
 
 impl Db {
     /// The memory that the database takes, in bytes. The first call visits all entries.
-    pub(crate) fn bytes(&mut self) -> usize {
+    pub fn bytes(&mut self) -> usize {
         self.take_back();
         // A quota must know what a write takes in the indexes before it admits the next.
         if let Some(indexes) = &mut self.search {
@@ -102,7 +102,7 @@ impl Db {
     }
 
     /// The memory that dropping the database frees, in bytes: what was counted for it, or else an estimate.
-    pub(crate) fn bytes_to_free(&self) -> usize {
+    pub fn bytes_to_free(&self) -> usize {
         let own = match &self.meter {
             Some(meter) => meter.bytes + self.bytes_beside_entries(),
             None => self.about_memory_bytes() + self.search_bytes(),
@@ -190,11 +190,11 @@ impl Db {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::entry::{Extras, Payload};
-    use crate::store::hasher::hash;
-    use crate::store::types::Limits;
-    use crate::store::types::set::Set;
-    use crate::store::value::Object;
+    use crate::entry::{Extras, Payload};
+    use crate::hasher::hash;
+    use crate::types::Limits;
+    use crate::types::set::Set;
+    use crate::value::Object;
 
     #[test]
     fn the_running_count_is_that_of_a_fresh_one_after_any_changes() {

@@ -5,23 +5,23 @@
 //! Invariant: a value has not changed since it was listed here, as [`Db::preserve`] takes it off the list.
 
 use super::Db;
-use crate::store::value::Object;
+use crate::value::Object;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
 /// Writes wait for a request only if it has looked after its value this recently. It may itself be waiting for them.
-pub(crate) const ABSENCE_NS: u64 = 1_000_000_000;
+pub const ABSENCE_NS: u64 = 1_000_000_000;
 
 /// The results of work on a value.
 #[derive(Default)]
-pub(crate) struct Ready {
+pub struct Ready {
     /// The value as an effect holds it, in memory that is set aside.
-    pub(crate) encoded: Option<Vec<u8>>,
-    pub(crate) copy: Option<Object>,
+    pub encoded: Option<Vec<u8>>,
+    pub copy: Option<Object>,
 }
 
 /// Where a request leaves its results.
-pub(crate) type Shelf = Arc<Mutex<Ready>>;
+pub type Shelf = Arc<Mutex<Ready>>;
 
 /// The values of a table that requests work on.
 #[derive(Default)]
@@ -36,14 +36,14 @@ struct Listed {
 
 impl Db {
     /// Lists `shelf` for the present value of `key`, whose hash is `h`, in place of any other.
-    pub(crate) fn list_shelf(&mut self, h: u32, key: &[u8], shelf: &Shelf, now_ns: u64) {
+    pub fn list_shelf(&mut self, h: u32, key: &[u8], shelf: &Shelf, now_ns: u64) {
         self.unlist_shelf(h);
         let listed = Listed { h, key: key.into(), shelf: Arc::downgrade(shelf), attended_ns: now_ns };
         self.shelves.get_or_insert_default().0.push(listed);
     }
 
     /// Notes that the owner of `shelf` is still at work; false if its value has changed, or is in another table.
-    pub(crate) fn attend(&mut self, shelf: &Shelf, now_ns: u64) -> bool {
+    pub fn attend(&mut self, shelf: &Shelf, now_ns: u64) -> bool {
         let mut all = self.shelves.iter_mut().flat_map(|shelves| &mut shelves.0);
         let Some(own) = all.find(|listed| listed.shelf.as_ptr() == Arc::as_ptr(shelf)) else { return false };
         own.attended_ns = now_ns;
@@ -51,17 +51,17 @@ impl Db {
     }
 
     /// Until when a write to a key with hash `h` should wait, if it would spoil the work of a request.
-    pub(crate) fn attended_until_ns(&self, h: u32) -> Option<u64> {
+    pub fn attended_until_ns(&self, h: u32) -> Option<u64> {
         self.owned_shelves().find(|listed| listed.h == h).map(|listed| listed.attended_ns + ABSENCE_NS)
     }
 
     /// Takes what has been made of the value of `key`.
-    pub(crate) fn take_ready(&self, key: &[u8]) -> Ready {
+    pub fn take_ready(&self, key: &[u8]) -> Ready {
         self.shelf_of(key).map(|shelf| std::mem::take(&mut *shelf.lock())).unwrap_or_default()
     }
 
     /// The same for a caller that needs no copy.
-    pub(crate) fn take_encoded(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub fn take_encoded(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.shelf_of(key)?.lock().encoded.take()
     }
 
@@ -69,7 +69,7 @@ impl Db {
         self.owned_shelves().find(|listed| *listed.key == *key)?.shelf.upgrade()
     }
 
-    pub(crate) fn has_shelves(&self) -> bool {
+    pub fn has_shelves(&self) -> bool {
         self.owned_shelves().next().is_some()
     }
 

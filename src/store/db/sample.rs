@@ -1,15 +1,15 @@
 //! Draws entries at random: candidates for eviction, and entries with an expiry.
 
 use super::Db;
-use crate::store::entry::Entry;
-use crate::store::hasher::hash;
-use crate::store::table::Keyed;
+use crate::entry::Entry;
+use crate::hasher::hash;
+use crate::table::Keyed;
 use smallvec::SmallVec;
 
 impl Db {
     /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
     /// Pinned entries are none. The result is empty only if there is no candidate at all.
-    pub(crate) fn sample(
+    pub fn sample(
         &mut self,
         rng: &mut fastrand::Rng,
         volatile: bool,
@@ -49,7 +49,7 @@ impl Db {
 
     /// The hash and the expiry of a random key that has one. Drops the stale records it finds, so each causes a
     /// retry only once.
-    pub(crate) fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<(u32, i64)> {
+    pub fn draw_volatile(&mut self, rng: &mut fastrand::Rng) -> Option<(u32, i64)> {
         if self.volatile == 0 {
             return None;
         }

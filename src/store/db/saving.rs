@@ -13,18 +13,18 @@
 
 mod outbox;
 
-pub(crate) use outbox::Outbox;
+pub use outbox::Outbox;
 
 use super::{Db, is_stale};
-use crate::memory::{self, Copies, aside};
-use crate::store::entry::{Entry, ValueRef};
-use crate::store::extra::Extra;
-use crate::store::hasher::hash;
-use crate::store::rdb::file::{self, Record};
-use crate::store::table::{Keyed, Segments, Table};
-use crate::store::value::Object;
+use crate::entry::{Entry, ValueRef};
+use crate::extra::Extra;
+use crate::hasher::hash;
+use crate::rdb::file::{self, Record};
+use crate::table::{Keyed, Segments, Table};
+use crate::value::Object;
 use hashbrown::HashSet;
 use outbox::{Frozen, Piece};
+use shoal_base::memory::{self, Copies, aside};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 
@@ -79,7 +79,7 @@ enum Ahead {
 impl Db {
     /// Makes this instant the cut of a snapshot in which this is database `db`. `home` is the number of its partition, if
     /// that may hold keys of regions.
-    pub(crate) fn begin_saving(&mut self, db: usize, home: Option<u8>, outbox: &Arc<Outbox>) {
+    pub fn begin_saving(&mut self, db: usize, home: Option<u8>, outbox: &Arc<Outbox>) {
         self.begin_saving_table(db, home, false, outbox);
         if let Some(remains) = &mut self.remains {
             remains.begin_saving_table(db, home, true, outbox);
@@ -119,12 +119,12 @@ impl Db {
     }
 
     /// Whether [`Db::save_some`] has more to do, with the keys or with their remains.
-    pub(crate) fn has_more_to_save(&self) -> bool {
+    pub fn has_more_to_save(&self) -> bool {
         self.is_saving() || self.remains().is_some_and(Db::is_saving)
     }
 
     /// Whether it has the value within whose record the snapshot stands, and more of that to encode.
-    pub(crate) fn has_open_record(&self) -> bool {
+    pub fn has_open_record(&self) -> bool {
         let saving = self.saving.as_ref().filter(|saving| !saving.large.is_empty());
         saving.and_then(|saving| saving.outbox.open_record()).is_some_and(|number| self.has_record(number))
     }
@@ -154,7 +154,7 @@ impl Db {
     }
 
     /// Takes a step of [`Db::preserve`], if there is room; returns whether that has more to do.
-    pub(crate) fn preserve_some(&mut self, h: u32) -> bool {
+    pub fn preserve_some(&mut self, h: u32) -> bool {
         self.save_ahead(h, Ahead::Step);
         self.dump_ahead(h);
         self.is_dumping(|other| other == h)
@@ -162,7 +162,7 @@ impl Db {
     }
 
     /// Whether [`Db::preserve_some`] gets no further until parts are taken from the outbox.
-    pub(crate) fn lacks_room_to_preserve(&self, h: u32) -> bool {
+    pub fn lacks_room_to_preserve(&self, h: u32) -> bool {
         self.saving.as_ref().is_some_and(|saving| {
             saving.large.iter().any(|large| large.h == h) && !saving.outbox.admits_part(true)
         })
@@ -183,7 +183,7 @@ impl Db {
 
     /// Takes a step of the walk, and appends what that has encoded to `out`. Within a record, it only goes on with that, for
     /// the outbox.
-    pub(crate) fn save_some(&mut self, out: &mut Vec<u8>) {
+    pub fn save_some(&mut self, out: &mut Vec<u8>) {
         self.with_saving(|saving, table| {
             if saving.outbox.is_within_record() {
                 let open = saving.outbox.open_record();
@@ -361,14 +361,14 @@ impl Saving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::db::Visit;
-    use crate::store::defrag::Mover;
-    use crate::store::digest::Digest;
-    use crate::store::entry::{Extras, Payload};
-    use crate::store::rdb::file::{Access, FileReader, FileWriter, Item, Style, Version};
-    use crate::store::types::Limits;
-    use crate::store::types::bloom::{Bloom, Header};
-    use crate::store::types::set::Set;
+    use crate::db::Visit;
+    use crate::defrag::Mover;
+    use crate::digest::Digest;
+    use crate::entry::{Extras, Payload};
+    use crate::rdb::file::{Access, FileReader, FileWriter, Item, Style, Version};
+    use crate::types::Limits;
+    use crate::types::bloom::{Bloom, Header};
+    use crate::types::set::Set;
 
     fn change(db: &mut Db, keys: usize, random: &mut fastrand::Rng) {
         let (key, limits) = (format!("key {}", random.usize(..keys)).into_bytes(), Limits::default());

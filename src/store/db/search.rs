@@ -13,16 +13,16 @@
 mod scans;
 
 use super::Db;
-use crate::store::budget::{Budget, SLICE_NS};
-use crate::store::defrag::{Mover, Position};
-use crate::store::entry::Entry;
-use crate::store::hasher::hash;
-use crate::store::index::document::Content;
-use crate::store::index::draft::{Draft, Unfinished};
-use crate::store::index::room::{LEAST_BYTES, Room};
-use crate::store::index::schema::Schema;
-use crate::store::index::{Index, Schemas};
-use crate::store::table::{Keyed, Table};
+use crate::budget::{Budget, SLICE_NS};
+use crate::defrag::{Mover, Position};
+use crate::entry::Entry;
+use crate::hasher::hash;
+use crate::index::document::Content;
+use crate::index::draft::{Draft, Unfinished};
+use crate::index::room::{LEAST_BYTES, Room};
+use crate::index::schema::Schema;
+use crate::index::{Index, Schemas};
+use crate::table::{Keyed, Table};
 use scans::Scans;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -76,24 +76,20 @@ struct Kept {
 
 /// What an index lacks in order to become exact.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Behind {
+pub enum Behind {
     Budget,
     Memory,
 }
 
 impl Db {
     /// Whether it keeps any index.
-    pub(crate) fn is_searchable(&self) -> bool {
+    pub fn is_searchable(&self) -> bool {
         self.search.is_some()
     }
 
     /// Keeps an index for each of these `schemas` from now on, and returns the others that it had.
     #[must_use]
-    pub(crate) fn follow_schemas(
-        &mut self,
-        schemas: Option<&Arc<Schemas>>,
-        budget: &mut Budget,
-    ) -> Vec<Index> {
+    pub fn follow_schemas(&mut self, schemas: Option<&Arc<Schemas>>, budget: &mut Budget) -> Vec<Index> {
         let Some(schemas) = schemas else {
             return self
                 .search
@@ -133,7 +129,7 @@ impl Db {
 
     /// Has the indexes that have lost most of their documents built anew, and returns the old ones.
     #[must_use]
-    pub(crate) fn renew_sparse_indexes(&mut self) -> Vec<Index> {
+    pub fn renew_sparse_indexes(&mut self) -> Vec<Index> {
         let Some(indexes) = self.search.as_mut().filter(|indexes| indexes.kept.has_sparse) else {
             return Vec::new();
         };
@@ -143,19 +139,14 @@ impl Db {
 
     /// Has its largest index built anew once there is room, and returns the old one.
     #[must_use]
-    pub(crate) fn shed_index(&mut self) -> Vec<Index> {
+    pub fn shed_index(&mut self) -> Vec<Index> {
         let Some(indexes) = &mut self.search else { return Vec::new() };
         let most = indexes.kept.all.values().map(|index| index.bytes()).max();
         indexes.renew(|index| Some(index.bytes()) == most)
     }
 
     /// Goes on building all indexes at the Unix time `due_ms`, as far as there is `room`.
-    pub(crate) fn build_indexes(
-        &mut self,
-        due_ms: i64,
-        room: Room,
-        budget: &mut Budget,
-    ) -> Result<(), Behind> {
+    pub fn build_indexes(&mut self, due_ms: i64, room: Room, budget: &mut Budget) -> Result<(), Behind> {
         let Some(indexes) = &mut self.search else { return Ok(()) };
         (indexes.due_ms, indexes.kept.room) = (due_ms, room);
         loop {
@@ -177,7 +168,7 @@ impl Db {
     }
 
     /// Makes the index of `schema` exact for the Unix time `due_ms`, apart from large documents for which there is no `room`.
-    pub(crate) fn update_index(
+    pub fn update_index(
         &mut self,
         schema: &Arc<Schema>,
         due_ms: i64,
@@ -211,14 +202,14 @@ impl Db {
     }
 
     /// The index of `schema`, unless it holds nothing.
-    pub(crate) fn search_index(&self, schema: &Arc<Schema>) -> Option<&Index> {
+    pub fn search_index(&self, schema: &Arc<Schema>) -> Option<&Index> {
         let indexes = self.search.as_ref()?;
         indexes.kept.all.get(&indexes.schemas.position(schema)?).map(|index| &**index)
     }
 
     /// Must be called before the entry of `key`, whose hash is `h`, is added or gets another value.
     #[inline(always)]
-    pub(crate) fn before_change(&mut self, h: u32, key: &[u8]) {
+    pub fn before_change(&mut self, h: u32, key: &[u8]) {
         self.preserve(h);
         if let Some(indexes) = &mut self.search {
             indexes.note_change(&self.table, h, key);
@@ -231,7 +222,7 @@ impl Db {
     }
 
     /// An empty database that owns these indexes, so that they can be freed like one.
-    pub(crate) fn owning(all: Vec<Index>) -> Db {
+    pub fn owning(all: Vec<Index>) -> Db {
         let mut db = Db::default();
         let kept = &mut db.search.get_or_insert_default().kept;
         all.into_iter().enumerate().for_each(|(position, index)| kept.add(position, Box::new(index)));
@@ -278,7 +269,7 @@ impl Indexes {
         // The last writes that a full node has admitted must not make its indexes incomplete.
         let lent = LEAST_BYTES.saturating_sub(self.kept.room.free);
         self.kept.room.free += lent;
-        let ceiling = std::mem::replace(&mut self.kept.room.ceiling, crate::memory::used_leaving(3));
+        let ceiling = std::mem::replace(&mut self.kept.room.ceiling, shoal_base::memory::used_leaving(3));
         let cost_ns = self.put_promptly(h, table, |_| true);
         self.kept.room.free = self.kept.room.free.saturating_sub(lent);
         self.kept.room.ceiling = ceiling;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::store::types::hash::{Hash, HashLimits};
-use crate::store::value::Stored;
+use crate::types::hash::{Hash, HashLimits};
+use crate::value::Stored;
 use std::collections::HashMap;
 
 #[test]

@@ -4,8 +4,8 @@
 //! 1970, so that no command sees it, and that is not removed before its lock ends.
 
 use super::{Entry, Extras, Payload};
-use crate::store::attachment::{Attachment, Lock, Tags};
-use crate::store::table::Keyed;
+use crate::attachment::{Attachment, Lock, Tags};
+use crate::table::Keyed;
 
 /// The expiry of a placeholder.
 const LONG_AGO: Option<i64> = Some(0);
@@ -29,13 +29,13 @@ impl Entry {
 
     /// Whether it has tags or a lock.
     #[inline]
-    pub(crate) fn is_attached(&self) -> bool {
+    pub fn is_attached(&self) -> bool {
         self.header().is_attached()
     }
 
     /// Its tags and its lock.
     #[inline]
-    pub(crate) fn attachment(&self) -> Attachment<'_> {
+    pub fn attachment(&self) -> Attachment<'_> {
         if !self.is_attached() {
             return Attachment::NONE;
         }
@@ -45,8 +45,8 @@ impl Entry {
         Attachment::split(bytes).expect("an attachment was written there")
     }
 
-    /// Replaces its tags and its lock. In a [`Db`](crate::store::db::Db) only that may do so, because it indexes them.
-    pub(crate) fn set_attachment(&mut self, attachment: Attachment) {
+    /// Replaces its tags and its lock. In a [`Db`](crate::db::Db) only that may do so, because it indexes them.
+    pub fn set_attachment(&mut self, attachment: Attachment) {
         if self.is_attached() && self.attached_place().1 == attachment.encoded_len() {
             return attachment.write(self.attached_bytes_mut());
         }
@@ -72,7 +72,7 @@ impl Entry {
     }
 
     /// The placeholder for a `lock` on the missing `key`. A removal by one of the `tags` ends the lock.
-    pub(crate) fn placeholder(key: &[u8], lock: Lock, tags: Tags) -> Entry {
+    pub fn placeholder(key: &[u8], lock: Lock, tags: Tags) -> Entry {
         debug_assert!(lock.is_placeholder);
         let extras = Extras { expires_at: LONG_AGO, ..Extras::default() };
         Entry::with_attachment(key, Payload::Inline(b""), extras, Attachment { lock: Some(lock), tags })
@@ -80,13 +80,13 @@ impl Entry {
 
     /// Whether this only holds the lock of a missing key.
     #[inline]
-    pub(crate) fn is_placeholder(&self) -> bool {
+    pub fn is_placeholder(&self) -> bool {
         self.is_attached() && self.attachment().lock.is_some_and(|lock| lock.is_placeholder)
     }
 
     /// Whether this is a placeholder, or has the expiry of one: a replica is sent the entry before its lock.
     #[inline]
-    pub(crate) fn is_no_key(&self) -> bool {
+    pub fn is_no_key(&self) -> bool {
         self.expires_at() == LONG_AGO
     }
 
@@ -97,19 +97,19 @@ impl Entry {
 
     /// Whether it must not be evicted.
     #[inline]
-    pub(crate) fn is_pinned(&self) -> bool {
+    pub fn is_pinned(&self) -> bool {
         self.is_attached() && self.attachment().pins()
     }
 
     /// Its lock, unless that has run out at `now_ms`.
     #[inline]
-    pub(crate) fn lock(&self, now_ms: i64) -> Option<Lock> {
+    pub fn lock(&self, now_ms: i64) -> Option<Lock> {
         self.attachment().lock.filter(|lock| lock.holds_at(now_ms))
     }
 
     /// Whether it has a lock that has not run out at `now_ms`. Such an entry is not removed for having expired.
     #[inline]
-    pub(crate) fn is_locked(&self, now_ms: i64) -> bool {
+    pub fn is_locked(&self, now_ms: i64) -> bool {
         self.lock(now_ms).is_some()
     }
 
@@ -121,13 +121,13 @@ impl Entry {
 
     /// The Unix time in ms from which the entry may be removed: its expiry, or the end of its lock if that is later.
     #[inline]
-    pub(crate) fn removable_at(&self) -> Option<i64> {
+    pub fn removable_at(&self) -> Option<i64> {
         let at_ms = self.expires_at()?;
         Some(self.attachment().lock.map_or(at_ms, |lock| at_ms.max(lock.until_ms)))
     }
 
     /// An entry like this one, with its tags and its lock, but with another value.
-    pub(crate) fn with_value(&self, value: Payload<'_>) -> Entry {
+    pub fn with_value(&self, value: Payload<'_>) -> Entry {
         let mut other = Entry::with_attachment(self.key(), value, self.extras(), self.attachment());
         other.set_clock(self.clock());
         other.set_marks(self.marks());
@@ -135,7 +135,7 @@ impl Entry {
     }
 
     /// The entry with another lock, or none. It must not be in a database.
-    pub(crate) fn with_lock(mut self, lock: Option<Lock>) -> Entry {
+    pub fn with_lock(mut self, lock: Option<Lock>) -> Entry {
         if self.attachment().lock != lock {
             let tags = self.attachment().tags.owned();
             self.set_attachment(Attachment { lock, tags: tags.as_tags() });

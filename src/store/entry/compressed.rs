@@ -1,19 +1,19 @@
 //! Changes the form of an entry's string, between plain and compressed (`store/compression.rs`). Nothing else about the entry changes.
 
 use super::{Entry, Header, INLINE_MAX, Payload, RAW, Tag, ValueRef};
-use crate::memory::taken;
-use crate::store::compression::{Compressed, Dictionary, Frame, may_shrink};
-use crate::store::table::Keyed;
+use crate::compression::{Compressed, Dictionary, Frame, may_shrink};
+use crate::table::Keyed;
+use shoal_base::memory::taken;
 use std::sync::Arc;
 
 impl Entry {
     #[inline(always)]
-    pub(crate) fn is_compressed(&self) -> bool {
+    pub fn is_compressed(&self) -> bool {
         matches!(self.header().tag, Tag::Compressed | Tag::LongCompressed)
     }
 
     /// Whether the value is a string of more than [`INLINE_MAX`] bytes, in either form.
-    pub(crate) fn is_long_string(&self) -> bool {
+    pub fn is_long_string(&self) -> bool {
         match self.value() {
             ValueRef::Shared(_) => true,
             ValueRef::Compressed(text) => text.plain_len() > INLINE_MAX,
@@ -58,7 +58,7 @@ impl Entry {
 
     /// The compressed string of an entry that has one, to keep beyond a change of the entry.
     #[cold]
-    pub(crate) fn frame(&self) -> Arc<Frame> {
+    pub fn frame(&self) -> Arc<Frame> {
         if self.header().tag == Tag::LongCompressed {
             // SAFETY: the tag says that such an `Arc` lies there.
             return Arc::clone(unsafe { &*self.at::<Arc<Frame>>(self.header().word_at()) });
@@ -68,7 +68,7 @@ impl Entry {
     }
 
     /// The string, if it is plain and may shrink.
-    pub(crate) fn compressible(&self) -> Option<&[u8]> {
+    pub fn compressible(&self) -> Option<&[u8]> {
         let plain: &[u8] = match self.value() {
             ValueRef::Inline(text) => text,
             // A shorter one would come back inline, where an undo does not look for it.
@@ -79,7 +79,7 @@ impl Entry {
     }
 
     /// Stores its string as this `frame`, if that takes less memory.
-    pub(crate) fn compress(&mut self, frame: Frame) {
+    pub fn compress(&mut self, frame: Frame) {
         let smaller = self.in_form(Payload::Compressed(Arc::new(frame)), self.extras(), self.attachment());
         if smaller.weight() < self.weight() {
             *self = smaller;
@@ -88,7 +88,7 @@ impl Entry {
 
     /// Makes its string plain, if it is compressed.
     #[inline]
-    pub(crate) fn decompress(&mut self) {
+    pub fn decompress(&mut self) {
         if self.is_compressed() {
             self.make_plain();
         }
@@ -106,7 +106,7 @@ impl Entry {
 
     /// The [`Entry::weight`] that it has when it is plain, which is what a reply or a copy for another node takes.
     #[inline]
-    pub(crate) fn plain_weight(&self) -> usize {
+    pub fn plain_weight(&self) -> usize {
         if self.is_compressed() { self.weight_if_plain() } else { self.weight() }
     }
 
@@ -123,10 +123,10 @@ impl Entry {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use super::*;
-    use crate::store::compression::Encoder;
-    use crate::store::compression::tests::record;
-    use crate::store::entry::{Extras, Mark};
-    use crate::store::rdb;
+    use crate::compression::Encoder;
+    use crate::compression::samples::record;
+    use crate::entry::{Extras, Mark};
+    use crate::rdb;
 
     #[test]
     fn only_the_weight_tells_the_forms_apart() {

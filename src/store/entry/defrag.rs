@@ -1,9 +1,9 @@
 //! Moves an entry, and the long string that it owns.
 
 use super::{Entry, Tag};
-use crate::store::compression::Frame;
-use crate::store::defrag::Mover;
-use crate::store::long::Long;
+use crate::compression::Frame;
+use crate::defrag::Mover;
+use crate::long::Long;
 use std::sync::Arc;
 
 /// The size of a shared string's own allocation: two counters and a vector.

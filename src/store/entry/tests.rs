@@ -1,5 +1,5 @@
 use super::*;
-use crate::store::types::list::{End, List, ListLimits};
+use crate::types::list::{End, List, ListLimits};
 
 fn bytes(entry: &Entry) -> Vec<u8> {
     match entry.value() {
@@ -101,7 +101,7 @@ fn a_large_string_that_grows_keeps_little_spare() {
 
 #[test]
 fn tags_and_lock_survive_every_change_of_their_entry() {
-    use crate::store::attachment::{Lock, OwnedTags};
+    use crate::attachment::{Lock, OwnedTags};
     let lock = Lock { handle: 1, since_ms: 2, until_ms: 3, node: 4, client: 5, is_placeholder: false };
     let tags = OwnedTags::new([&b"tag"[..]].into_iter()).expect("within the limits");
     let tagged = Attachment { lock: None, tags: tags.as_tags() };

@@ -7,7 +7,7 @@ use super::schema::Schema;
 use super::score::{MAX_DOCUMENT_NS, Scope, completions};
 use super::terms::Pattern;
 use super::{Cursor, Index};
-use crate::store::budget::Budget;
+use crate::budget::Budget;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ const MAX_TERMS: usize = 4096;
 const WINDOW: u32 = 4096;
 
 #[derive(Default, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Statistics {
+pub struct Statistics {
     /// Whether the counting has run out of time.
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
     documents: u64,
     /// The sum of their lengths.
     length: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    pub(crate) fn add(&mut self, other: Statistics) {
+    pub fn add(&mut self, other: Statistics) {
         self.documents += other.documents;
         self.length += other.length;
         other.terms.into_iter().for_each(|(id, count)| self.add_term(id, count));
@@ -53,7 +53,7 @@ impl Statistics {
     }
 
     /// About its memory.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         32 * (self.terms.len() + self.completions.len())
     }
 
@@ -82,7 +82,7 @@ impl Statistics {
 }
 
 /// The counting for one query, in one partition after the other.
-pub(crate) struct Census {
+pub struct Census {
     /// By id. Each is a [`Filter::Terms`] with a single term or pattern.
     wanted: BTreeMap<u64, Filter>,
     statistics: Statistics,
@@ -94,7 +94,7 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    pub(crate) fn new(schema: &Schema, filter: &Filter) -> Census {
+    pub fn new(schema: &Schema, filter: &Filter) -> Census {
         let mut census = Census {
             wanted: BTreeMap::new(),
             statistics: Statistics::default(),
@@ -141,12 +141,12 @@ impl Census {
     }
 
     /// About its memory.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.wanted.len() * 3 * size_of::<Filter>() + self.statistics.bytes()
     }
 
     /// Goes on in the `index` of a partition; returns whether it is done there.
-    pub(crate) fn go_on(&mut self, index: &Index, budget: &mut Budget) -> bool {
+    pub fn go_on(&mut self, index: &Index, budget: &mut Budget) -> bool {
         for (&id, filter) in self.wanted.range(self.next_id..) {
             self.next_id = id;
             let Filter::Terms(fields, pattern) = filter else { continue };
@@ -185,14 +185,14 @@ impl Census {
     }
 
     /// Gets ready for another partition.
-    pub(crate) fn leave(&mut self) {
+    pub fn leave(&mut self) {
         self.next_id = 0;
         self.next_number = 0;
         self.cursor = None;
     }
 
     /// Takes what it has counted.
-    pub(crate) fn take(&mut self) -> Statistics {
+    pub fn take(&mut self) -> Statistics {
         self.leave();
         std::mem::take(&mut self.statistics)
     }

@@ -6,12 +6,12 @@ use super::query::{Context, Query};
 use super::schema::Schema;
 use super::score::Scoring;
 use super::{Cursor, Index};
-use crate::store::budget::Budget;
-use crate::store::entry::{Entry, Extras, Payload};
-use crate::store::hasher::hash;
-use crate::store::types::Limits;
-use crate::store::types::hash::Hash;
-use crate::store::value::Object;
+use crate::budget::Budget;
+use crate::entry::{Entry, Extras, Payload};
+use crate::hasher::hash;
+use crate::types::Limits;
+use crate::types::hash::Hash;
+use crate::value::Object;
 use std::sync::Arc;
 
 pub(super) const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY g TAG INDEXMISSING n NUMERIC p GEO v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";

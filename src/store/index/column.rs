@@ -11,9 +11,9 @@ use super::schema::Kind;
 use super::sketch::Sketch;
 use super::terms::Terms;
 use super::vector::Vectors;
-use crate::ordered::CollectTree;
-use crate::store::defrag::Mover;
-use crate::store::hasher::hash;
+use crate::defrag::Mover;
+use crate::hasher::hash;
+use shoal_base::ordered::CollectTree;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
@@ -29,7 +29,7 @@ const HEAD_BYTES: usize = 8;
 
 /// What one document has in a field. A JSON path may select several values.
 #[derive(PartialEq)]
-pub(crate) enum Value {
+pub enum Value {
     Missing,
     Numbers(SmallVec<[f64; 1]>),
     Terms(Terms),
@@ -260,14 +260,14 @@ fn difference(tokens: &[u128], others: &[u128]) -> impl Iterator<Item = u128> {
 }
 
 /// An integer that sorts as `number` does.
-pub(crate) fn ordered(number: f64) -> u64 {
+pub fn ordered(number: f64) -> u64 {
     // The addition makes -0 a 0.
     let bits = (number + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
 /// The inverse of [`ordered`].
-pub(crate) fn unordered(integer: u64) -> f64 {
+pub fn unordered(integer: u64) -> f64 {
     f64::from_bits(if integer >> 63 == 1 { integer & !(1 << 63) } else { !integer })
 }
 

@@ -6,14 +6,14 @@ use super::geo::{self, POSITION_NS, parse_position};
 use super::schema::{Field, Kind, Schema, Source, Storage};
 use super::terms::Strings;
 use super::vector::Space;
-use crate::memory;
-use crate::store::budget::Budget;
-use crate::store::entry::{Entry, ValueRef};
-use crate::store::types::hash::Hash;
-use crate::store::types::json::{self, Json, Node, PathError, VISIT_NS};
-use crate::store::types::listpack::Element;
-use crate::store::value::Object;
-use crate::text::number::parse_f64;
+use crate::budget::Budget;
+use crate::entry::{Entry, ValueRef};
+use crate::types::hash::Hash;
+use crate::types::json::{self, Json, Node, PathError, VISIT_NS};
+use crate::types::listpack::Element;
+use crate::value::Object;
+use shoal_base::memory;
+use shoal_base::text::number::parse_f64;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
@@ -25,14 +25,14 @@ const ELEMENT_BYTES: usize = 12;
 
 /// The value of a key that an index covers.
 #[derive(Clone, Copy)]
-pub(crate) enum Content<'a> {
+pub enum Content<'a> {
     /// Its fields that expire by this Unix time in ms do not exist.
     Hash(&'a Hash, i64),
     Json(&'a Json),
 }
 
 /// What it has at a [`Source`].
-pub(crate) enum Selected<'a> {
+pub enum Selected<'a> {
     Nothing,
     Bytes(Cow<'a, [u8]>),
     /// At least one.
@@ -51,7 +51,7 @@ type Take<'t> = &'t mut dyn FnMut(usize) -> Result<(), Unfinished>;
 
 impl<'a> Content<'a> {
     /// The content of `entry` at the Unix time `due_ms`, if it has the type that `schema` is for.
-    pub(crate) fn of(schema: &Schema, entry: &'a Entry, due_ms: i64) -> Option<Content<'a>> {
+    pub fn of(schema: &Schema, entry: &'a Entry, due_ms: i64) -> Option<Content<'a>> {
         match (schema.storage, entry.value()) {
             (Storage::Hash, ValueRef::Object(Object::Hash(hash)))
                 if !hash.are_all_due(due_ms.max(0) as u64) =>
@@ -64,7 +64,7 @@ impl<'a> Content<'a> {
     }
 
     /// What it has at `source`. Each path has its own limit, as callers can pause or stop between them.
-    pub(crate) fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, PathError> {
+    pub fn select(self, source: &Source, budget: &mut Budget) -> Result<Selected<'a>, PathError> {
         budget.spend(FIELD_NS);
         Ok(match (self, &source.path) {
             (Content::Hash(hash, due_ms), _) => match hash.stored(&source.text) {
@@ -90,7 +90,7 @@ impl<'a> Content<'a> {
     }
 
     /// Visits the fields of a hash, with their values.
-    pub(crate) fn each_field(self, mut visit: impl FnMut(&[u8], &[u8])) {
+    pub fn each_field(self, mut visit: impl FnMut(&[u8], &[u8])) {
         let Content::Hash(hash, due_ms) = self else { return };
         for (name, value) in hash.iter().map(|(name, value)| (bytes_of(name), bytes_of(value))) {
             if expiry_of(hash, &name).is_none_or(|at_ms| at_ms > due_ms) {
@@ -113,7 +113,7 @@ impl<'a> Content<'a> {
     }
 
     /// Whether it is left out of an index although there is the time and the memory to read it.
-    pub(crate) fn is_misfit(self, schema: &Schema, budget: &mut Budget) -> bool {
+    pub fn is_misfit(self, schema: &Schema, budget: &mut Budget) -> bool {
         let take = &mut |bytes| if memory::has_room(bytes) { Ok(()) } else { Err(Unfinished::Needs(bytes)) };
         schema.fields.iter().any(|field| {
             !budget.is_overdrawn()

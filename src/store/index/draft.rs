@@ -7,7 +7,7 @@ use super::document::{Content, Input};
 use super::room::Room;
 use super::schema::Schema;
 use super::terms::{Splitter, Strings};
-use crate::store::budget::Budget;
+use crate::budget::Budget;
 
 /// So many bytes are not held against a quota until the document is complete: it may free as much as it takes.
 const SCRATCH_BYTES: usize = 64 << 10;

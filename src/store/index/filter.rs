@@ -7,9 +7,9 @@ use super::column::{self, Value, ordered};
 use super::geo::{Circle, POSITION_NS};
 use super::terms::Pattern;
 use super::vector::Target;
-use crate::store::budget::Budget;
-use crate::store::hasher::hash;
-use crate::text::number::parse_f64;
+use crate::budget::Budget;
+use crate::hasher::hash;
+use shoal_base::text::number::parse_f64;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const MISS_NS: usize = 5;
 const MAX_GATHERING_NS: usize = 1_000_000;
 
 /// A condition. Its first part is mostly the number of a field.
-pub(crate) enum Filter {
+pub enum Filter {
     /// Without any conditions, all documents match.
     And(Vec<Filter>),
     /// Without any, none does.
@@ -50,24 +50,24 @@ pub(crate) enum Filter {
 
 /// One end of a range of numbers.
 #[derive(Clone, Copy)]
-pub(crate) struct Limit {
+pub struct Limit {
     pub(super) number: f64,
     pub(super) is_exclusive: bool,
 }
 
 impl Limit {
     /// A number, after a `(` if it does not belong to the range.
-    pub(crate) fn parse(text: &[u8]) -> Option<Limit> {
+    pub fn parse(text: &[u8]) -> Option<Limit> {
         let exclusive = text.strip_prefix(b"(");
         parse_f64(exclusive.unwrap_or(text)).map(|number| Limit { number, is_exclusive: exclusive.is_some() })
     }
 }
 
 impl Filter {
-    pub(crate) const ALL: Filter = Filter::And(Vec::new());
-    pub(crate) const NONE: Filter = Filter::Or(Vec::new());
+    pub const ALL: Filter = Filter::And(Vec::new());
+    pub const NONE: Filter = Filter::Or(Vec::new());
 
-    pub(crate) fn between(field: usize, min: Limit, max: Limit) -> Filter {
+    pub fn between(field: usize, min: Limit, max: Limit) -> Filter {
         Filter::Range(
             field,
             ordered(min.number) + u64::from(min.is_exclusive)

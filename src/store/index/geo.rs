@@ -1,8 +1,8 @@
 //! GEO fields. A position is indexed as a number: the geohash that GEOADD would give it.
 
 use super::column::{self, ordered};
-use crate::store::types::geohash::{LONGITUDES, Point, Search, Shape, Unit};
-use crate::text::number::parse_f64;
+use crate::types::geohash::{LONGITUDES, Point, Search, Shape, Unit};
+use shoal_base::text::number::parse_f64;
 use std::ops::RangeInclusive;
 
 /// The time that it takes to read a position, or to measure its distance.
@@ -23,14 +23,14 @@ pub(super) fn parse_position(text: &[u8]) -> Option<f64> {
     Point::new(parse_f64(&text[..at])?, parse_f64(text[at + 1..].trim_ascii_start())?).map(Point::score)
 }
 
-pub(crate) struct Circle {
+pub struct Circle {
     search: Search,
     /// The postings of all positions in it, and of others.
     pub(super) postings: Vec<RangeInclusive<u128>>,
 }
 
 impl Circle {
-    pub(crate) fn new([longitude, latitude, radius]: [f64; 3], unit: &[u8]) -> Result<Box<Circle>, String> {
+    pub fn new([longitude, latitude, radius]: [f64; 3], unit: &[u8]) -> Result<Box<Circle>, String> {
         let unit = Unit::parse(unit).ok_or("SEARCH_SYNTAX Invalid GeoFilter unit")?;
         if !(-180.0..=180.0).contains(&longitude) || !(-90.0..=90.0).contains(&latitude) {
             return Err("SEARCH_SYNTAX Invalid GeoFilter lat/lon".into());

@@ -44,16 +44,16 @@ pub(crate) const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
 ];
 
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Language {
-    pub(crate) name: &'static str,
+pub struct Language {
+    pub name: &'static str,
     algorithm: Algorithm,
 }
 
 impl Language {
-    pub(crate) const ENGLISH: Language = Language { name: "english", algorithm: Algorithm::English };
+    pub const ENGLISH: Language = Language { name: "english", algorithm: Algorithm::English };
 
     /// The language with this `name`, in any case. `unknown` is the error for one that Redis lacks too.
-    pub(crate) fn parse(name: &[u8], unknown: &str) -> Result<Language, String> {
+    pub fn parse(name: &[u8], unknown: &str) -> Result<Language, String> {
         match LANGUAGES.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
             Some((name, Some(algorithm))) => Ok(Language { name, algorithm }),
             Some(_) => Err(unsupported(&format!("LANGUAGE {}", shown(name)), "stemmer for it")),

@@ -18,53 +18,53 @@ use super::schema::Schema;
 use super::terms::{Pattern, Terms, normalized};
 use super::vector::Target;
 use super::words::{shown, unsupported};
-use crate::ordered::{ColdSort, CollectTree};
+use shoal_base::ordered::{ColdSort, CollectTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokens::{Kind, Token};
 
 /// The most that a query may take together with the parameters in it.
-pub(crate) const MAX_BYTES: usize = 1 << 20;
+pub const MAX_BYTES: usize = 1 << 20;
 const MAX_DEPTH: usize = 128;
 
 const NOT_EMPTY: &str =
     "SEARCH_SYNTAX Use `INDEXEMPTY` in field creation in order to index and query for empty strings";
 
-pub(crate) struct Query {
-    pub(crate) filter: Filter,
+pub struct Query {
+    pub filter: Filter,
     /// Of the documents that match, only so many are wanted: those nearest to the target.
-    pub(crate) nearest: Option<(usize, Arc<Target>)>,
+    pub nearest: Option<(usize, Arc<Target>)>,
     /// The distances that results have like fields.
-    pub(crate) distances: Vec<Distance>,
+    pub distances: Vec<Distance>,
     /// Whether it looks for any word, so that some matches are better than others.
-    pub(crate) has_words: bool,
+    pub has_words: bool,
 }
 
-pub(crate) struct Distance {
-    pub(crate) name: Vec<u8>,
-    pub(crate) target: Arc<Target>,
+pub struct Distance {
+    pub name: Vec<u8>,
+    pub target: Arc<Target>,
     /// Documents that are farther away have none.
-    pub(crate) radius: f64,
+    pub radius: f64,
 }
 
 /// The other arguments of FT.SEARCH on which the meaning of its query depends.
 #[derive(Default)]
-pub(crate) struct Context<'a> {
-    pub(crate) dialect: u8,
-    pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
+pub struct Context<'a> {
+    pub dialect: u8,
+    pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
     /// The only fields in which words are looked for, if there are any.
-    pub(crate) in_fields: Vec<&'a [u8]>,
+    pub in_fields: Vec<&'a [u8]>,
     /// With SORTBY, Redis finds nothing for an empty tag that is not indexed. Otherwise that is an error.
-    pub(crate) is_sorted: bool,
+    pub is_sorted: bool,
     /// Whether words match only as they are spelled.
-    pub(crate) is_verbatim: bool,
+    pub is_verbatim: bool,
     /// The language of the query, if it names one.
-    pub(crate) language: Option<Language>,
+    pub language: Option<Language>,
 }
 
 impl Query {
     /// The query in `text`, or the error to answer with.
-    pub(crate) fn parse(schema: &Schema, text: &[u8], context: &Context) -> Result<Query, String> {
+    pub fn parse(schema: &Schema, text: &[u8], context: &Context) -> Result<Query, String> {
         let room = MAX_BYTES.checked_sub(text.len()).ok_or_else(too_long)?;
         let in_fields: BTreeSet<_> =
             context.in_fields.iter().filter_map(|name| Some(schema.field(name)?.0)).collect_tree();
@@ -100,7 +100,7 @@ impl Query {
 }
 
 /// Whether the query in `text` names a parameter, as every query with a vector does.
-pub(crate) fn uses_parameters(text: &[u8], context: &Context) -> bool {
+pub fn uses_parameters(text: &[u8], context: &Context) -> bool {
     let is_given =
         |token: &Token| token.kind == Kind::Parameter && context.parameters.contains_key(token.text);
     !context.parameters.is_empty() && text.len() <= MAX_BYTES && tokens::split(text, 1).iter().any(is_given)

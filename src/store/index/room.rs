@@ -1,6 +1,6 @@
 //! The memory that indexes may take, and the documents for which there was none.
 
-use crate::memory;
+use shoal_base::memory;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,17 +11,17 @@ const RECORD_BYTES: usize = 96;
 
 /// All figures are bytes. The default has no room.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Room {
+pub struct Room {
     /// What `maxmemory` or the quota leaves.
-    pub(crate) free: usize,
+    pub free: usize,
     /// How much the process may use with its indexes.
-    pub(crate) ceiling: usize,
+    pub ceiling: usize,
     /// If a document that needs more does not fit, searches go on without it. If a smaller one does not, the node is full.
-    pub(crate) large: usize,
+    pub large: usize,
 }
 
 impl Room {
-    pub(crate) const ANY: Room = Room { free: usize::MAX / 2, ceiling: usize::MAX, large: usize::MAX };
+    pub const ANY: Room = Room { free: usize::MAX / 2, ceiling: usize::MAX, large: usize::MAX };
 
     /// Whether the process can allocate `bytes`. The allocator rounds up, and other workers allocate too.
     pub(super) fn can_allocate(self, bytes: usize) -> bool {
@@ -48,13 +48,13 @@ type Name = (u32, u64);
 
 /// The documents that an index lacks for want of memory, with the bytes that each needs at least.
 #[derive(Default)]
-pub(crate) struct LeftOut {
+pub struct LeftOut {
     by_name: BTreeMap<Name, usize>,
     by_need: BTreeSet<(usize, Name)>,
 }
 
 impl LeftOut {
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.by_name.len()
     }
 

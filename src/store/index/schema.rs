@@ -4,9 +4,9 @@ use super::language::Language;
 use super::terms::{STOP_WORDS, normalized};
 use super::vector::{Element, Metric, Space};
 use super::words::{Words, bad_operand, keyword, shown, unsupported};
-use crate::ordered::CollectTree;
-use crate::store::types::json::{self, Path, PathError};
+use crate::types::json::{self, Path, PathError};
 use hashbrown::HashMap;
+use shoal_base::ordered::CollectTree;
 use std::collections::BTreeSet;
 
 const MAX_FIELDS: usize = 1024;
@@ -15,54 +15,54 @@ const MAX_DIMENSIONS: usize = 65_536;
 const BASE_BYTES: usize = 12 << 10;
 const WORD_BYTES: usize = 160;
 
-pub(crate) struct Schema {
-    pub(crate) name: Vec<u8>,
+pub struct Schema {
+    pub name: Vec<u8>,
     /// The arguments of FT.CREATE after the name.
-    pub(crate) words: Vec<Vec<u8>>,
+    pub words: Vec<Vec<u8>>,
     /// A hash of name and words, by which nodes check that they mean the same index.
-    pub(crate) fingerprint: u64,
-    pub(crate) storage: Storage,
+    pub fingerprint: u64,
+    pub storage: Storage,
     /// At least one, which may be empty.
-    pub(crate) prefixes: Vec<Vec<u8>>,
-    pub(crate) stop_words: BTreeSet<Vec<u8>>,
-    pub(crate) names_stop_words: bool,
-    pub(crate) language: Language,
+    pub prefixes: Vec<Vec<u8>>,
+    pub stop_words: BTreeSet<Vec<u8>>,
+    pub names_stop_words: bool,
+    pub language: Language,
     /// A factor of all scores.
-    pub(crate) score: f64,
+    pub score: f64,
     /// Options that only save memory in Redis.
-    pub(crate) hints: Vec<String>,
-    pub(crate) fields: Vec<Field>,
+    pub hints: Vec<String>,
+    pub fields: Vec<Field>,
     /// Their numbers, by name.
     numbers: HashMap<Vec<u8>, usize>,
     /// About the most memory that a node takes for it, without documents.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// The type of the keys that an index covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Storage {
+pub enum Storage {
     Hash,
     Json,
 }
 
-pub(crate) struct Field {
+pub struct Field {
     /// What queries call it.
-    pub(crate) name: Vec<u8>,
-    pub(crate) source: Source,
-    pub(crate) kind: Kind,
-    pub(crate) options: Options,
+    pub name: Vec<u8>,
+    pub source: Source,
+    pub kind: Kind,
+    pub options: Options,
     /// The WEIGHT of a text.
-    pub(crate) weight: f64,
+    pub weight: f64,
 }
 
 /// A field of a hash, or a path in a JSON document.
 #[derive(Clone)]
-pub(crate) struct Source {
-    pub(crate) text: Vec<u8>,
-    pub(crate) path: Option<Path>,
+pub struct Source {
+    pub text: Vec<u8>,
+    pub path: Option<Path>,
 }
 
-pub(crate) enum Kind {
+pub enum Kind {
     Text,
     /// With the byte that separates the tags in a string.
     Tag(Option<u8>),
@@ -73,32 +73,32 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Graph {
-    pub(crate) m: u32,
-    pub(crate) ef_construction: u32,
+pub struct Graph {
+    pub m: u32,
+    pub ef_construction: u32,
 }
 
 #[derive(Default)]
-pub(crate) struct Options {
+pub struct Options {
     /// CASESENSITIVE
-    pub(crate) keeps_case: bool,
+    pub keeps_case: bool,
     /// SORTABLE. Any field can be sorted by, but this one in lower case, unless it is UNF.
-    pub(crate) is_sortable: bool,
-    pub(crate) is_unnormalized: bool,
+    pub is_sortable: bool,
+    pub is_unnormalized: bool,
     /// NOINDEX
-    pub(crate) is_unindexed: bool,
+    pub is_unindexed: bool,
     /// INDEXEMPTY
-    pub(crate) keeps_empty: bool,
+    pub keeps_empty: bool,
     /// INDEXMISSING
-    pub(crate) tells_missing: bool,
+    pub tells_missing: bool,
     /// NOSTEM
-    pub(crate) is_unstemmed: bool,
+    pub is_unstemmed: bool,
     /// WITHSUFFIXTRIE, which changes nothing.
-    pub(crate) says_suffix_trie: bool,
+    pub says_suffix_trie: bool,
 }
 
 impl Kind {
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Kind::Text => "TEXT",
             Kind::Tag(_) => "TAG",
@@ -111,12 +111,12 @@ impl Kind {
 
 impl Schema {
     /// The schema of a definition that was accepted before. It must open although free memory or the limits differ.
-    pub(crate) fn parse(name: &[u8], words: Vec<Vec<u8>>) -> Result<Schema, String> {
+    pub fn parse(name: &[u8], words: Vec<Vec<u8>>) -> Result<Schema, String> {
         Schema::parse_within(name, words, &mut json::Budget::unlimited())
     }
 
     /// The schema of FT.CREATE `name` `words`..., or the error to answer with.
-    pub(crate) fn parse_within(
+    pub fn parse_within(
         name: &[u8],
         words: Vec<Vec<u8>>,
         paths: &mut json::Budget,
@@ -155,7 +155,7 @@ impl Schema {
     }
 
     /// The field with this `name`, and its number.
-    pub(crate) fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
+    pub fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.numbers.get(name).map(|number| (*number, &self.fields[*number]))
     }
 

@@ -3,7 +3,7 @@
 //! A schema's *position* counts the schemas that were added before it, so it stays the same while others come and go.
 
 use super::schema::Schema;
-use crate::ordered::{ColdSort, PersistentMap};
+use shoal_base::ordered::{ColdSort, PersistentMap};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ type ByBytes<V> = rpds::HashTrieMapSync<Vec<u8>, V, ahash::RandomState>;
 
 /// Clones share nearly all their memory.
 #[derive(Clone, Default)]
-pub(crate) struct Schemas {
+pub struct Schemas {
     /// Shared by all versions of one database's schemas. Among these, no position is used twice.
     lineage: Arc<()>,
     by_position: PersistentMap<usize, Schema>,
@@ -33,7 +33,7 @@ impl Schemas {
     }
 
     /// Adds a schema whose name no other has.
-    pub(crate) fn add(&mut self, schema: Arc<Schema>) {
+    pub fn add(&mut self, schema: Arc<Schema>) {
         debug_assert!(self.named(&schema.name).is_none());
         let position = self.next_position;
         self.next_position += 1;
@@ -48,7 +48,7 @@ impl Schemas {
         self.by_position.insert(position, schema);
     }
 
-    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<Arc<Schema>> {
+    pub fn remove(&mut self, name: &[u8]) -> Option<Arc<Schema>> {
         let (position, schema) = self.by_name.get(name)?.clone();
         self.by_name.remove_mut(name);
         self.by_position.remove(&position);
@@ -63,18 +63,18 @@ impl Schemas {
         Some(schema)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
 
     /// Sorted by name.
-    pub(crate) fn all(&self) -> Vec<&Arc<Schema>> {
+    pub fn all(&self) -> Vec<&Arc<Schema>> {
         let mut all = Vec::from_iter(self.by_name.values().map(|(_, schema)| schema));
         all.cold_sort_by(|one, other| one.name.cmp(&other.name));
         all
     }
 
-    pub(crate) fn named(&self, name: &[u8]) -> Option<&Arc<Schema>> {
+    pub fn named(&self, name: &[u8]) -> Option<&Arc<Schema>> {
         self.by_name.get(name).map(|(_, schema)| schema)
     }
 

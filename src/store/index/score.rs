@@ -10,7 +10,7 @@ use super::census::Statistics;
 use super::filter::Filter;
 use super::schema::{Field, Kind, Schema};
 use super::terms::{MAX_SCORED_BYTES, Pattern};
-use crate::store::budget::Budget;
+use crate::budget::Budget;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How slowly further occurrences of a term lose their effect.
@@ -93,15 +93,15 @@ pub(super) fn completions<'i>(
 }
 
 /// A document that gets a score.
-pub(crate) struct Scoring<'a> {
-    pub(crate) statistics: &'a Statistics,
-    pub(crate) index: &'a Index,
-    pub(crate) number: u32,
+pub struct Scoring<'a> {
+    pub statistics: &'a Statistics,
+    pub index: &'a Index,
+    pub number: u32,
 }
 
 impl Scoring<'_> {
     /// The score for a `filter` that the document fulfils.
-    pub(crate) fn score(&self, filter: &Filter, budget: &mut Budget) -> f64 {
+    pub fn score(&self, filter: &Filter, budget: &mut Budget) -> f64 {
         let sum = match filter {
             // Redis takes `*` for a term that every document has once.
             Filter::And(all) if all.is_empty() => self.saturated(1),

@@ -5,8 +5,8 @@
 
 use super::sums::{MAX_BYTES, dot, dot_of_bytes};
 use super::vector::{Metric, Space, Vectors};
-use crate::store::defrag::Mover;
-use crate::store::prefetch::prefetch_lines;
+use crate::defrag::Mover;
+use crate::prefetch::prefetch_lines;
 
 /// Shorter vectors are read as fast as a sketch.
 const MIN_DIMENSIONS: usize = 32;

@@ -10,9 +10,9 @@
 use super::column;
 use super::language::{Language, STEM_NS};
 use super::schema::{Field, Kind, Schema};
-use crate::store::budget::Budget;
-use crate::store::defrag::Mover;
-use crate::text::glob::glob_match;
+use crate::budget::Budget;
+use crate::defrag::Mover;
+use shoal_base::text::glob::glob_match;
 use smallvec::{SmallVec, smallvec};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ pub(super) const STOP_WORDS: &str = "a an and are as at be but by for if in into
 
 /// The terms of one document in one field.
 #[derive(PartialEq)]
-pub(crate) struct Terms {
+pub struct Terms {
     bytes: Box<[u8]>,
     /// The [digest](Strings::digest) of the strings that they were made of.
     pub(super) source: u64,
@@ -315,12 +315,12 @@ impl Splitter {
 }
 
 /// Whether a byte belongs to a word without being escaped.
-pub(crate) fn is_letter(byte: u8) -> bool {
+pub fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
 /// The term that stands for a tag, or for a word of a query.
-pub(crate) fn normalized(text: &[u8], keeps_case: bool) -> Vec<u8> {
+pub fn normalized(text: &[u8], keeps_case: bool) -> Vec<u8> {
     let mut term = text.to_vec();
     if !keeps_case {
         lower(&mut term);
@@ -341,7 +341,7 @@ fn lower(text: &mut Vec<u8>) {
 
 /// What a query looks for among terms.
 #[derive(Clone)]
-pub(crate) enum Pattern {
+pub enum Pattern {
     /// These bytes, with the boundaries that it needs.
     Substring(Vec<u8>),
     /// A word that differs from its stem, which is between these boundaries.

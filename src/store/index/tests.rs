@@ -1,11 +1,11 @@
 use super::check::{SCHEMA, check_search, hash_entry};
 use super::query::{Context, Query};
 use super::*;
-use crate::store::db::{Db, Visit};
-use crate::store::entry::{Extras, Payload, ValueRef};
-use crate::store::hasher::hash;
-use crate::store::types::Limits;
-use crate::store::value::Object;
+use crate::db::{Db, Visit};
+use crate::entry::{Extras, Payload, ValueRef};
+use crate::hasher::hash;
+use crate::types::Limits;
+use crate::value::Object;
 
 fn schema(words: &str) -> Arc<Schema> {
     Arc::new(Schema::parse(b"i", words.split(' ').map(Vec::from).collect()).unwrap())
@@ -211,7 +211,7 @@ fn queries_beyond_the_limits_are_refused() {
 fn a_stored_definition_opens_although_a_new_one_would_be_refused() {
     let fields = String::from_iter((0..24).map(|n| format!(" $.{} AS f{n} TAG", "a".repeat(60_000))));
     let words: Vec<Vec<u8>> = format!("ON JSON SCHEMA{fields}").split(' ').map(Vec::from).collect();
-    let budget = &mut crate::store::types::json::Budget::of_read();
+    let budget = &mut crate::types::json::Budget::of_read();
     assert!(Schema::parse_within(b"i", words.clone(), budget).is_err());
     assert_eq!(Schema::parse(b"i", words).unwrap().fields.len(), 24);
 }

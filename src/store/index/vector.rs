@@ -5,15 +5,15 @@
 use super::sketch::Sketch;
 use super::sums::{Float, dot, squared_distance};
 use super::{Index, Value};
-use crate::store::budget::Budget;
-use crate::store::defrag::Mover;
+use crate::budget::Budget;
+use crate::defrag::Mover;
 use half::{bf16, f16};
 
 /// How fast vectors come from memory.
 const BYTES_PER_NS: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Element {
+pub enum Element {
     F32,
     F64,
     F16,
@@ -23,7 +23,7 @@ pub(crate) enum Element {
 }
 
 impl Element {
-    pub(crate) const NAMES: [(&str, Element); 6] = [
+    pub const NAMES: [(&str, Element); 6] = [
         ("FLOAT32", Element::F32),
         ("FLOAT64", Element::F64),
         ("FLOAT16", Element::F16),
@@ -54,7 +54,7 @@ impl Element {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Metric {
+pub enum Metric {
     /// The square of the Euclidean distance.
     L2,
     /// 1 less the inner product.
@@ -63,16 +63,16 @@ pub(crate) enum Metric {
 }
 
 impl Metric {
-    pub(crate) const NAMES: [(&str, Metric); 3] =
+    pub const NAMES: [(&str, Metric); 3] =
         [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 }
 
 /// What the vectors of a field are like.
 #[derive(Clone, Copy)]
-pub(crate) struct Space {
-    pub(crate) element: Element,
-    pub(crate) dimensions: usize,
-    pub(crate) metric: Metric,
+pub struct Space {
+    pub element: Element,
+    pub dimensions: usize,
+    pub metric: Metric,
 }
 
 impl Space {
@@ -127,7 +127,7 @@ impl Space {
 
 /// The vectors of one document in one field; nearly always there is one.
 #[derive(PartialEq)]
-pub(crate) enum Vectors {
+pub enum Vectors {
     Single(Box<[f32]>),
     Double(Box<[f64]>),
 }
@@ -149,8 +149,8 @@ impl Vectors {
 }
 
 /// The vector of a query, and the field in which its neighbours are wanted.
-pub(crate) struct Target {
-    pub(crate) field: usize,
+pub struct Target {
+    pub field: usize,
     pub(super) space: Space,
     vector: Vectors,
     sketch: Option<Sketch>,
@@ -164,13 +164,7 @@ impl Target {
     /// The distance of the document with this `number`, unless it has no vector or is farther than `most`. A distance that is
     /// no number, as the cosine of a vector of zeros, counts as infinite.
     #[inline]
-    pub(crate) fn distance_up_to(
-        &self,
-        index: &Index,
-        number: u32,
-        most: f64,
-        budget: &mut Budget,
-    ) -> Option<f64> {
+    pub fn distance_up_to(&self, index: &Index, number: u32, most: f64, budget: &mut Budget) -> Option<f64> {
         if let Some((own, other)) = self.sketch.as_ref().zip(index.columns[self.field].sketch(number)) {
             budget.spend(other.bytes() / BYTES_PER_NS);
             if self.space.rounded(own.least_distance(other, self.space.metric)) > most {
@@ -189,7 +183,7 @@ impl Target {
 
     /// Prefetches what is first read of a document.
     #[inline]
-    pub(crate) fn prefetch(&self, index: &Index, number: u32) {
+    pub fn prefetch(&self, index: &Index, number: u32) {
         index.columns[self.field].sketch(number).into_iter().for_each(Sketch::prefetch);
     }
 }

@@ -6,57 +6,57 @@ use std::borrow::Cow;
 const SHOWN_BYTES: usize = 128;
 
 /// The arguments that are left.
-pub(crate) struct Words<'w, 'a>(pub(crate) &'w [&'a [u8]]);
+pub struct Words<'w, 'a>(pub &'w [&'a [u8]]);
 
 impl<'w, 'a> Words<'w, 'a> {
-    pub(crate) fn next(&mut self) -> Option<&'a [u8]> {
+    pub fn next(&mut self) -> Option<&'a [u8]> {
         self.0.split_off_first().copied()
     }
 
     /// Takes the next one if it is this `keyword`, in any case.
-    pub(crate) fn take(&mut self, keyword: &str) -> bool {
+    pub fn take(&mut self, keyword: &str) -> bool {
         self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes()))
             && self.next().is_some()
     }
 
     /// The operand of an `option`.
-    pub(crate) fn operand(&mut self, option: &str) -> Result<&'a [u8], String> {
+    pub fn operand(&mut self, option: &str) -> Result<&'a [u8], String> {
         self.next().ok_or_else(|| too_few(option))
     }
 
-    pub(crate) fn number<T: std::str::FromStr>(&mut self, option: &str) -> Result<T, String> {
+    pub fn number<T: std::str::FromStr>(&mut self, option: &str) -> Result<T, String> {
         number(self.operand(option)?)
             .ok_or_else(|| bad_operand(option, "Could not convert argument to expected type"))
     }
 
     /// The operands of an `option` that begins with their number.
-    pub(crate) fn counted(&mut self, option: &str) -> Result<&'w [&'a [u8]], String> {
+    pub fn counted(&mut self, option: &str) -> Result<&'w [&'a [u8]], String> {
         let count: usize = self.number(option)?;
         self.0.split_off(..count).ok_or_else(|| too_few(option))
     }
 
     /// The name that `AS` gives to a `source` in the list of an `option`, or else the source itself.
-    pub(crate) fn alias(&mut self, option: &str, source: &'a [u8]) -> Result<&'a [u8], String> {
+    pub fn alias(&mut self, option: &str, source: &'a [u8]) -> Result<&'a [u8], String> {
         let name = if self.take("AS") { self.next() } else { Some(source) };
         name.ok_or_else(|| format!("SEARCH_PARSE_ARGS {option} path AS name - must be accompanied with NAME"))
     }
 }
 
-pub(crate) fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+pub fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     str::from_utf8(word).ok()?.parse().ok()
 }
 
 /// A word in upper case, to compare it with keywords.
-pub(crate) fn keyword(word: &[u8]) -> String {
+pub fn keyword(word: &[u8]) -> String {
     shown(word).to_ascii_uppercase()
 }
 
 /// A word for an error.
-pub(crate) fn shown(word: &[u8]) -> Cow<'_, str> {
+pub fn shown(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(SHOWN_BYTES)])
 }
 
-pub(crate) fn bad_operand(option: &str, why: &str) -> String {
+pub fn bad_operand(option: &str, why: &str) -> String {
     format!("SEARCH_PARSE_ARGS Bad arguments for {option}: {why}")
 }
 
@@ -65,6 +65,6 @@ fn too_few(option: &str) -> String {
 }
 
 /// The error for something that needs a `feature` which Redis has and Shoal lacks.
-pub(crate) fn unsupported(what: &str, feature: &str) -> String {
+pub fn unsupported(what: &str, feature: &str) -> String {
     format!("ERR {what} is not supported: Shoal's search has no {feature}")
 }

@@ -2,11 +2,11 @@
 
 use super::file::Record;
 use super::{CONSUMERS_VERSION, CRC64, RELEASED_VERSION, VALKEY_VERSION, VERSION, kind};
-use crate::store::entry::ValueRef;
+use crate::entry::ValueRef;
 use crc::{Digest, Table};
 
 /// How far a value has been written. It must not change until that is complete.
-pub(crate) struct Dump {
+pub struct Dump {
     record: Record,
     kind: u8,
     /// The checksum so far; `None` before the first step.
@@ -15,17 +15,17 @@ pub(crate) struct Dump {
 
 impl Dump {
     /// The bytes of a payload besides its value.
-    pub(crate) const FRAME_BYTES: usize = 11;
+    pub const FRAME_BYTES: usize = 11;
     /// A size of steps that takes a fraction of a millisecond.
-    pub(crate) const STEP_BYTES: usize = 64 << 10;
+    pub const STEP_BYTES: usize = 64 << 10;
 
-    pub(crate) fn of(value: ValueRef<'_>) -> Dump {
+    pub fn of(value: ValueRef<'_>) -> Dump {
         let (record, kind) = Record::of_dump(value);
         Dump { record, kind, digest: None }
     }
 
     /// Whether `value` takes many steps.
-    pub(crate) fn is_long(value: ValueRef<'_>) -> bool {
+    pub fn is_long(value: ValueRef<'_>) -> bool {
         let bytes = match value {
             ValueRef::Shared(text) => text.len(),
             ValueRef::Object(object) => object.weight(),
@@ -35,7 +35,7 @@ impl Dump {
     }
 
     /// Replaces `out` by the next part, for about `bytes` of `value`; returns whether that was the last.
-    pub(crate) fn write(&mut self, value: ValueRef<'_>, bytes: usize, out: &mut Vec<u8>) -> bool {
+    pub fn write(&mut self, value: ValueRef<'_>, bytes: usize, out: &mut Vec<u8>) -> bool {
         out.clear();
         let digest = self.digest.get_or_insert_with(|| {
             out.push(self.kind);

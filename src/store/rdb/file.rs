@@ -19,22 +19,23 @@
 
 mod batch;
 mod check;
-pub(crate) mod indexes;
+pub mod indexes;
 mod input;
 mod parcel;
 mod reader;
 mod record;
-pub(crate) mod tombstones;
+pub mod tombstones;
 mod unknown;
 mod writer;
 
-pub(crate) use batch::{Batch, Key};
+pub use batch::{Batch, Key};
 pub use check::check;
-pub(crate) use parcel::{Contents, Parcel};
-pub(crate) use reader::{FileReader, Item};
-pub(crate) use record::{Record, Style, common_dump, select};
-pub(crate) use unknown::{SKIP_ADVICE, Unknown, unknown_type};
-pub(crate) use writer::FileWriter;
+pub use parcel::{Contents, Parcel};
+pub use reader::{FileReader, Item};
+pub(crate) use record::select;
+pub use record::{Record, Style, common_dump};
+pub use unknown::{SKIP_ADVICE, Unknown, unknown_type};
+pub use writer::FileWriter;
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, io};
@@ -48,7 +49,7 @@ mod opcode {
     /// In Redis, data that modules attach to a key; in Valkey, slots that are being imported.
     pub(crate) const VENDOR: u8 = 243;
     pub(crate) const SLOT_SIZES: u8 = 244;
-    pub(crate) const LIBRARY: u8 = crate::store::rdb::LIBRARY;
+    pub(crate) const LIBRARY: u8 = crate::rdb::LIBRARY;
     /// A library as the release candidates of Redis 7.0 wrote it.
     pub(crate) const LIBRARY_EARLY: u8 = 246;
     pub(crate) const MODULE_DATA: u8 = 247;
@@ -82,11 +83,11 @@ mod section {
 
 /// The version of a file. Valkey's begin at 80.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Version(u16);
+pub struct Version(u16);
 
 impl Version {
     /// That of Redis 7.0, which Valkey loads, too. It holds everything but hash fields that expire.
-    pub(crate) const COMMON: Version = Version(super::VERSION);
+    pub const COMMON: Version = Version(super::VERSION);
     /// Redis's first with such fields, that of 7.4.
     pub(crate) const REDIS_FIELDS: Version = Version(12);
     /// Valkey's first with such fields, that of 9.0. It is also its newest that Shoal knows.
@@ -99,7 +100,7 @@ impl Version {
     const CHECKED: Version = Version(5);
 
     /// The oldest with hash fields that expire, of Valkey or of Redis.
-    pub(crate) fn with_fields(for_valkey: bool) -> Version {
+    pub fn with_fields(for_valkey: bool) -> Version {
         if for_valkey { Version::VALKEY_FIELDS } else { Version::REDIS_FIELDS }
     }
 
@@ -115,23 +116,23 @@ impl Version {
 
 /// How a key has been used, for the eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Access {
+pub struct Access {
     /// The seconds since its last use.
-    pub(crate) idle_s: Option<u64>,
+    pub idle_s: Option<u64>,
     /// Redis's logarithmic counter.
-    pub(crate) frequency: Option<u8>,
+    pub frequency: Option<u8>,
 }
 
 /// Why a file cannot be read, and where.
 #[derive(Debug)]
-pub(crate) struct FileError {
+pub struct FileError {
     pub(crate) offset: u64,
     pub(crate) cause: Cause,
 }
 
 /// Why a file cannot be read.
 #[derive(Debug)]
-pub(crate) enum Cause {
+pub enum Cause {
     Io(io::Error),
     /// It ends too early.
     Cut,
@@ -177,7 +178,7 @@ impl fmt::Display for Cause {
 impl std::error::Error for FileError {}
 
 /// The beginning of `key`, quoted for a message.
-pub(crate) fn quoted(key: &[u8]) -> String {
+pub fn quoted(key: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(&key[..key.len().min(100)]))
 }
 

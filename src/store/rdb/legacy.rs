@@ -1,7 +1,7 @@
 //! Reads ziplists and zipmaps, the packed encodings before Redis 7.
 
 use super::read::Reader;
-use crate::store::types::listpack::{Element, Listpack};
+use crate::types::listpack::{Element, Listpack};
 
 /// The byte after the last entry of a ziplist or zipmap.
 const END: u8 = 0xff;

@@ -11,9 +11,9 @@ pub(super) mod check;
 
 use super::write::LongString;
 use super::{Reader, Writer, kind};
-use crate::store::types::bloom::{Bits, Bloom, CHUNK_BYTES, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
-use crate::store::types::json::{Json, JsonError, TextWriter};
-use crate::store::value::{Object, Stored};
+use crate::types::bloom::{Bits, Bloom, CHUNK_BYTES, Header, Link, MAX_BYTES, MAX_LINKS, Shape};
+use crate::types::json::{Json, JsonError, TextWriter};
+use crate::value::{Object, Stored};
 use std::borrow::Cow;
 
 /// The ids of the types, without a version.
@@ -45,7 +45,7 @@ pub(crate) fn is_of_module(dump: &[u8]) -> bool {
 }
 
 /// Whether this is the dump of a filter.
-pub(crate) fn is_filter(dump: &[u8]) -> bool {
+pub fn is_filter(dump: &[u8]) -> bool {
     id_in(dump).is_some_and(|id| id & !VERSION_MASK == BLOOM)
 }
 
@@ -82,7 +82,7 @@ fn decode_document(version: u64, encoded: &[u8]) -> Result<Json, JsonError> {
 }
 
 /// Why a `value` of this `kind` is refused, if it is a document. Valkey stores some that are not valid JSON.
-pub(crate) fn flaw_of_document(kind: u8, mut value: Reader<'_>) -> Option<JsonError> {
+pub fn flaw_of_document(kind: u8, mut value: Reader<'_>) -> Option<JsonError> {
     let id =
         value.length().filter(|id| kind == kind::MODULE && is_known(*id) && id & !VERSION_MASK == JSON)?;
     decode_document(id & VERSION_MASK, &string(&mut value)?).err()

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use super::lzf;
 use super::{INT8, INT16, INT32, LZF, Room};
-use crate::text::number::parse_f64;
+use shoal_base::text::number::parse_f64;
 
 /// The size of the pieces of a long string.
 const PIECE_BYTES: usize = 256 << 10;
@@ -18,7 +18,7 @@ pub(super) type Stream<'a> = &'a dyn Fn(&mut [u8]) -> bool;
 
 /// Reads a serialised value from front to back. Every method returns `None` if the input ends or is invalid.
 #[derive(Clone)]
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     rest: &'a [u8],
     /// The input, if it is not in memory. Clones of the reader share their position then.
     stream: Option<Stream<'a>>,
@@ -89,7 +89,7 @@ enum Length {
 
 impl<'a> Reader<'a> {
     /// Creates a reader of `bytes`.
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+    pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, stream: None, room: None }
     }
 

@@ -1,10 +1,10 @@
 //! The memory that decoding a client's payload may take. Compression alone lets a payload stand for 88 times its length.
 
-use crate::memory;
+use shoal_base::memory;
 use std::cell::Cell;
 
 /// Watches one payload, on the thread that decodes it.
-pub(crate) struct Room {
+pub struct Room {
     /// How many uncompressed copies of the payload will be made; `None` if nothing may be refused.
     copies: Option<usize>,
     /// The thread's memory at the start.
@@ -16,11 +16,11 @@ pub(crate) struct Room {
 
 impl Room {
     /// Room for a value, and for so many uncompressed `copies` of its payload.
-    pub(crate) fn with_copies(copies: usize) -> Room {
+    pub fn with_copies(copies: usize) -> Room {
         Room { copies: Some(copies), ..Room::unlimited() }
     }
 
-    pub(crate) fn unlimited() -> Room {
+    pub fn unlimited() -> Room {
         Room {
             copies: None,
             before: memory::of_thread(),
@@ -30,7 +30,7 @@ impl Room {
     }
 
     /// Whether decoding has failed for lack of memory.
-    pub(crate) fn is_exceeded(&self) -> bool {
+    pub fn is_exceeded(&self) -> bool {
         self.is_exceeded.get()
     }
 

@@ -8,9 +8,9 @@
 use super::kind;
 use super::read::Reader;
 use super::write::Writer;
-use crate::ordered::ColdSort;
-use crate::store::types::listpack::Listpack;
-use crate::store::types::stream::{Group, Producers, Stream, StreamId};
+use crate::types::listpack::Listpack;
+use crate::types::stream::{Group, Producers, Stream, StreamId};
+use shoal_base::ordered::ColdSort;
 use std::collections::BTreeMap;
 
 pub(super) fn raw_id(id: StreamId) -> [u8; 16] {

@@ -10,9 +10,9 @@
 //! decoded without its file.
 
 use super::{ELEMENT_BYTES, Reader, Writer, add_field, kind, read_listpack, read_packable};
-use crate::store::types::Limits;
-use crate::store::types::hash::Hash;
-use crate::store::types::listpack::Listpack;
+use crate::types::Limits;
+use crate::types::hash::Hash;
+use crate::types::listpack::Listpack;
 use hashbrown::HashMap;
 
 /// The forms of the names.

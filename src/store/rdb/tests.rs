@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::store::types::stream::{Group, Stream, StreamId};
+use crate::types::stream::{Group, Stream, StreamId};
 
 /// Size in bytes of the footer: version and checksum.
 const FOOTER: usize = 10;
@@ -116,14 +116,14 @@ fn dumps_as_redis_does() {
 #[test]
 fn every_encoding_comes_back() {
     let tight = Limits {
-        list: crate::store::types::list::ListLimits { max_listpack_size: 3 },
-        hash: crate::store::types::hash::HashLimits { max_listpack_entries: 0, ..Default::default() },
-        set: crate::store::types::set::SetLimits {
+        list: crate::types::list::ListLimits { max_listpack_size: 3 },
+        hash: crate::types::hash::HashLimits { max_listpack_entries: 0, ..Default::default() },
+        set: crate::types::set::SetLimits {
             max_intset_entries: 0,
             max_listpack_entries: 0,
             ..Default::default()
         },
-        zset: crate::store::types::zset::ZSetLimits { max_listpack_entries: 0, ..Default::default() },
+        zset: crate::types::zset::ZSetLimits { max_listpack_entries: 0, ..Default::default() },
     };
     let long = "text ".repeat(50);
     let members: Vec<String> =

@@ -2,7 +2,7 @@
 
 use super::lzf;
 use super::{INT8, INT16, INT32, LZF};
-use crate::text::number::parse_i64;
+use shoal_base::text::number::parse_i64;
 
 /// Maximum length of strings that may be encoded as integers.
 const MAX_NUMBER_LEN: usize = 11;

@@ -1,7 +1,7 @@
 //! Defragments a table, and merges the segments of one that has lost most of its items.
 
 use super::{Keyed, SPLIT_AT, Segment, Table};
-use crate::store::defrag::{Mover, join, split};
+use crate::defrag::{Mover, join, split};
 
 /// Segments are merged while the average one has fewer items than this.
 const MERGE_BELOW: usize = SPLIT_AT / 4;

@@ -9,11 +9,11 @@
 //! Functions that write require a string of sufficient length and never extend it.
 
 use super::string_range;
-use crate::text::number::parse_i64;
+use shoal_base::text::number::parse_i64;
 
 /// The unit of the indexes of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub enum Unit {
     /// Bytes.
     Byte,
     /// Bits.
@@ -21,13 +21,13 @@ pub(crate) enum Unit {
 }
 
 /// The bit at `offset`; zero after the end of the string.
-pub(crate) fn bit(bytes: &[u8], offset: u64) -> bool {
+pub fn bit(bytes: &[u8], offset: u64) -> bool {
     let byte = usize::try_from(offset / 8).ok().and_then(|at| bytes.get(at));
     byte.is_some_and(|byte| byte & mask(offset) != 0)
 }
 
 /// Sets or clears the bit at `offset`, which must be within `bytes`, and returns its previous value.
-pub(crate) fn set_bit(bytes: &mut [u8], offset: u64, on: bool) -> bool {
+pub fn set_bit(bytes: &mut [u8], offset: u64, on: bool) -> bool {
     let byte = &mut bytes[(offset / 8) as usize];
     let before = *byte & mask(offset) != 0;
     if on {
@@ -39,7 +39,7 @@ pub(crate) fn set_bit(bytes: &mut [u8], offset: u64, on: bool) -> bool {
 }
 
 /// Number of set bits.
-pub(crate) fn count(bytes: &[u8]) -> u64 {
+pub fn count(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("popcnt") {
         // SAFETY: the processor supports the instruction the function is compiled for.
@@ -63,7 +63,7 @@ fn count_in(bytes: &[u8]) -> u64 {
 }
 
 /// Number of set bits from `start` to `end`, both inclusive. Negative indexes count from the end.
-pub(crate) fn count_range(bytes: &[u8], start: i64, end: i64, unit: Unit) -> u64 {
+pub fn count_range(bytes: &[u8], start: i64, end: i64, unit: Unit) -> u64 {
     // Clamping would turn such a range into the first byte.
     if start < 0 && end < 0 && start > end {
         return 0;
@@ -80,7 +80,7 @@ pub(crate) fn count_range(bytes: &[u8], start: i64, end: i64, unit: Unit) -> u64
 ///
 /// The zeros after the string are found only without an `end`, and only if `start` is within the string. The
 /// caller must handle missing keys: for them, a search for 0 returns 0 and a search for 1 finds nothing.
-pub(crate) fn position(bytes: &[u8], wanted: bool, start: i64, end: Option<i64>, unit: Unit) -> Option<u64> {
+pub fn position(bytes: &[u8], wanted: bool, start: i64, end: Option<i64>, unit: Unit) -> Option<u64> {
     let range = BitRange::new(bytes, start, end.unwrap_or(-1), unit)?;
     let (first, last) = (range.first_byte(), range.last_byte());
     // Bits are inverted if necessary, so that the search is always for a one; bits out of range are zeros.
@@ -109,7 +109,7 @@ pub(crate) fn position(bytes: &[u8], wanted: bool, start: i64, end: Option<i64>,
 
 /// The operations of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Bits set in all sources.
     And,
     /// Bits set in any source.
@@ -130,7 +130,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     /// Parses the name of an operation, ignoring case.
-    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+    pub fn parse(name: &[u8]) -> Option<Self> {
         use Operation::*;
         [And, Or, Xor, Not, Diff, Diff1, AndOr, One]
             .into_iter()
@@ -138,7 +138,7 @@ impl Operation {
     }
 
     /// The name of the operation in upper case, as in error messages.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Operation::And => "AND",
             Operation::Or => "OR",
@@ -153,7 +153,7 @@ impl Operation {
 }
 
 /// Combines `sources` ([`Operation::Not`] uses only the first) into a string as long as the longest.
-pub(crate) fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
+pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
     /// The sources are processed in pieces of this size, so that the result stays in the L1 cache.
     const PIECE: usize = 4096;
 
@@ -224,14 +224,14 @@ pub(crate) fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
 
 /// The type of a BITFIELD field: 1 to 64 bits if signed, 1 to 63 if unsigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FieldType {
+pub struct FieldType {
     signed: bool,
     bits: u32,
 }
 
 /// The overflow behaviour of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Overflow {
+pub enum Overflow {
     /// Keeps the low bits.
     Wrap,
     /// Uses the nearest value that fits.
@@ -242,7 +242,7 @@ pub(crate) enum Overflow {
 
 impl Overflow {
     /// Parses `wrap`, `sat` or `fail`, ignoring case.
-    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+    pub fn parse(name: &[u8]) -> Option<Self> {
         match name.to_ascii_lowercase().as_slice() {
             b"wrap" => Some(Overflow::Wrap),
             b"sat" => Some(Overflow::Saturate),
@@ -254,7 +254,7 @@ impl Overflow {
 
 impl FieldType {
     /// Parses `i` or `u` followed by the number of bits: `i64`, `u8`.
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let (signed, bits) = match text {
             [b'i', bits @ ..] => (true, bits),
             [b'u', bits @ ..] => (false, bits),
@@ -267,7 +267,7 @@ impl FieldType {
 
     /// Parses the offset of a field in bits: a number, or `#` and the index among fields of this type. `None`
     /// if it is invalid or the field is not within the first `max_bytes`.
-    pub(crate) fn parse_offset(self, text: &[u8], max_bytes: u64) -> Option<u64> {
+    pub fn parse_offset(self, text: &[u8], max_bytes: u64) -> Option<u64> {
         let offset = match text {
             [b'#', index @ ..] => parse_i64(index)?.checked_mul(self.bits.into())?,
             _ => parse_i64(text)?,
@@ -276,12 +276,12 @@ impl FieldType {
     }
 
     /// The length in bytes of the shortest string that contains this field at `offset`.
-    pub(crate) fn bytes_needed(self, offset: u64) -> u64 {
+    pub fn bytes_needed(self, offset: u64) -> u64 {
         (offset + u64::from(self.bits)).div_ceil(8)
     }
 
     /// The field at `offset`.
-    pub(crate) fn get(self, bytes: &[u8], offset: u64) -> i64 {
+    pub fn get(self, bytes: &[u8], offset: u64) -> i64 {
         self.extend((self.window(bytes, offset) >> self.shift(offset)) as u64)
     }
 
@@ -289,7 +289,7 @@ impl FieldType {
     /// does not fit and `overflow` is `Fail`, nothing changes and the result is `None`.
     ///
     /// For an unsigned field, a negative value is too large.
-    pub(crate) fn set(self, bytes: &mut [u8], offset: u64, value: i64, overflow: Overflow) -> Option<i64> {
+    pub fn set(self, bytes: &mut [u8], offset: u64, value: i64, overflow: Overflow) -> Option<i64> {
         let wanted = if self.signed { i128::from(value) } else { i128::from(value as u64) };
         let before = self.get(bytes, offset);
         let value = self.fit(wanted, overflow)?;
@@ -299,7 +299,7 @@ impl FieldType {
 
     /// Adds `by` to the field at `offset`, which must be within `bytes`, and returns the new value. If that
     /// does not fit and `overflow` is `Fail`, nothing changes and the result is `None`.
-    pub(crate) fn increment(self, bytes: &mut [u8], offset: u64, by: i64, overflow: Overflow) -> Option<i64> {
+    pub fn increment(self, bytes: &mut [u8], offset: u64, by: i64, overflow: Overflow) -> Option<i64> {
         let value = self.fit(i128::from(self.get(bytes, offset)) + i128::from(by), overflow)?;
         self.put(bytes, offset, value);
         Some(value)

@@ -8,7 +8,7 @@
 //! as u32 LE; the allocation has the layout for that length, and all its bytes are initialised, including
 //! those after the length.
 
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ops::{Deref, Range};
 use std::ptr::NonNull;

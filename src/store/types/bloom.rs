@@ -11,21 +11,22 @@ mod link;
 mod parts;
 
 pub(crate) use bits::{Bits, CHUNK_BYTES};
-pub(crate) use header::Header;
+pub use header::Header;
 pub(crate) use link::{Link, Shape};
-pub(crate) use parts::{Checkpoint, LooseBits};
+pub(crate) use parts::Checkpoint;
+pub use parts::LooseBits;
 
-use crate::memory::taken;
-use crate::store::defrag::{Mover, Position};
-use crate::store::journal::Journal;
+use crate::defrag::{Mover, Position};
+use crate::journal::Journal;
 use link::Hashes;
+use shoal_base::memory::taken;
 
 /// The most bytes of bits that a filter may have. A whole one has to fit into a record, whose length has 32 bits.
 pub(crate) const MAX_BYTES: u64 = 3 << 30;
 /// No double can be halved more often, so no filter grows beyond this.
 pub(crate) const MAX_LINKS: usize = 1075;
 /// The most bytes that a step of BF.SCANDUMP gives.
-pub(crate) const SCAN_BYTES: usize = 16 << 20;
+pub const SCAN_BYTES: usize = 16 << 20;
 /// A higher error rate counts as this one.
 const MAX_ERROR_RATE: f64 = 0.25;
 
@@ -51,7 +52,7 @@ pub struct Bloom {
 
 /// Why an item was not added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// The filter does not grow.
     Full,
     /// A further link would have no capacity, or an error rate of 0.
@@ -64,14 +65,14 @@ pub(crate) enum Refusal {
 
 /// Why bytes were not written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Misfit {
+pub enum Misfit {
     BeyondFilter,
     BeyondLink,
 }
 
 impl Bloom {
     /// A filter without set bits; `None` if the header is invalid.
-    pub(crate) fn new(header: &Header) -> Option<Bloom> {
+    pub fn new(header: &Header) -> Option<Bloom> {
         Bloom::assemble(header, |_, len| Bits::new(len))
     }
 
@@ -94,53 +95,49 @@ impl Bloom {
         Bloom { links: links.collect(), journal: Journal::default(), ..*self }
     }
 
-    pub(crate) fn header(&self) -> Header {
+    pub fn header(&self) -> Header {
         let links = self.links.iter().map(|link| link.shape).collect();
         Header { items: self.items(), options: self.options, expansion: self.expansion, links }
     }
 
-    pub(crate) fn links(&self) -> &[Link] {
+    pub fn links(&self) -> &[Link] {
         &self.links
     }
 
     /// How many items have been added.
-    pub(crate) fn items(&self) -> u64 {
+    pub fn items(&self) -> u64 {
         self.sum(|shape| shape.items)
     }
 
     /// How many items it can have before it grows.
-    pub(crate) fn capacity(&self) -> u64 {
+    pub fn capacity(&self) -> u64 {
         self.sum(|shape| shape.capacity)
     }
 
     /// The size of the bits.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.sum(|shape| shape.bytes)
     }
 
     /// By which factor each link is larger than the one before; `None` if it does not grow.
-    pub(crate) fn expansion(&self) -> Option<u32> {
+    pub fn expansion(&self) -> Option<u32> {
         (self.options & option::FIXED == 0).then_some(self.expansion)
     }
 
     /// Whether its hashes have 64 bits, and not 32.
-    pub(crate) fn is_wide(&self) -> bool {
+    pub fn is_wide(&self) -> bool {
         self.options & option::WIDE != 0
     }
 
     /// Whether `item` may have been added.
-    pub(crate) fn contains(&self, item: &[u8]) -> bool {
+    pub fn contains(&self, item: &[u8]) -> bool {
         let hashes = self.hashes(item);
         self.links.iter().rev().any(|link| link.contains(hashes))
     }
 
     /// Adds `item`; returns whether it is new. Before the filter grows, `has_room` is told its weight and the increase.
     #[inline]
-    pub(crate) fn add(
-        &mut self,
-        item: &[u8],
-        has_room: impl FnOnce(usize, usize) -> bool,
-    ) -> Result<bool, Refusal> {
+    pub fn add(&mut self, item: &[u8], has_room: impl FnOnce(usize, usize) -> bool) -> Result<bool, Refusal> {
         let (hashes, last) = (self.hashes(item), &self.last().shape);
         let full = self.links.len() - usize::from(last.items < last.capacity);
         if self.links[..full].iter().rev().any(|link| link.contains(hashes)) {
@@ -185,7 +182,7 @@ impl Bloom {
     }
 
     /// Overwrites the bytes from `offset` on, all of one link.
-    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Misfit> {
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Misfit> {
         let (link, at) = self.locate(offset).ok_or(Misfit::BeyondFilter)?;
         if at + bytes.len() > self.links[link].bits.len() {
             return Err(Misfit::BeyondLink);
@@ -196,19 +193,19 @@ impl Bloom {
     }
 
     /// A step of BF.SCANDUMP: the next cursor, and the header or at `most` so many bytes; `None` at the end.
-    pub(crate) fn scan(&self, cursor: u64, most: usize) -> Option<(u64, Vec<u8>)> {
+    pub fn scan(&self, cursor: u64, most: usize) -> Option<(u64, Vec<u8>)> {
         let Some(offset) = cursor.checked_sub(1) else { return Some((1, self.header().encode())) };
         self.read(offset, most).map(|bytes| (cursor + bytes.len() as u64, bytes))
     }
 
     /// The steps of a whole scan, but for those that give only zeros.
-    pub(crate) fn scan_all(&self, most: usize) -> impl Iterator<Item = (u64, Vec<u8>)> {
+    pub fn scan_all(&self, most: usize) -> impl Iterator<Item = (u64, Vec<u8>)> {
         let steps = std::iter::successors(self.scan(0, most), move |(cursor, _)| self.scan(*cursor, most));
         steps.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0))
     }
 
     /// Where `bytes` belong that [`Bloom::scan`] has given with this `cursor`. That may be beyond any filter.
-    pub(crate) fn offset_of(cursor: u64, bytes: &[u8]) -> u64 {
+    pub fn offset_of(cursor: u64, bytes: &[u8]) -> u64 {
         cursor.wrapping_sub(bytes.len() as u64 + 1)
     }
 

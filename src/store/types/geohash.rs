@@ -27,28 +27,28 @@ const MERCATOR_MAX_M: f64 = 20037726.37;
 
 /// A position on Earth.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Point {
+pub struct Point {
     /// Degrees east.
-    pub(crate) longitude: f64,
+    pub longitude: f64,
     /// Degrees north.
-    pub(crate) latitude: f64,
+    pub latitude: f64,
 }
 
 impl Point {
     /// A point, or `None` if its coordinates cannot be stored.
-    pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Self> {
+    pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let on_map = (LONGITUDES.0..=LONGITUDES.1).contains(&longitude)
             && (LATITUDES.0..=LATITUDES.1).contains(&latitude);
         on_map.then_some(Self { longitude, latitude })
     }
 
     /// The score under which the point is stored.
-    pub(crate) fn score(self) -> f64 {
+    pub fn score(self) -> f64 {
         Cell::of(self, FINEST, LATITUDES).hash() as f64
     }
 
     /// The centre of the cell that a score represents. Any score yields some point.
-    pub(crate) fn from_score(score: f64) -> Self {
+    pub fn from_score(score: f64) -> Self {
         let area = Cell::from_hash(score as u64, FINEST).area();
         let middle =
             |range: (f64, f64), limits: (f64, f64)| ((range.0 + range.1) / 2.0).clamp(limits.0, limits.1);
@@ -57,7 +57,7 @@ impl Point {
 
     /// The standard geohash of the point, 11 characters. The last is always `0`, because 52 bits are only ten
     /// and a half characters.
-    pub(crate) fn geohash(self) -> [u8; 11] {
+    pub fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         // The standard geohash covers all latitudes, not only those of the map.
         let hash = Cell::of(self, FINEST, (-90.0, 90.0)).hash();
@@ -69,7 +69,7 @@ impl Point {
     }
 
     /// The great-circle distance in metres, on a sphere.
-    pub(crate) fn distance_m(self, other: Point) -> f64 {
+    pub fn distance_m(self, other: Point) -> f64 {
         let v = ((radians(other.longitude) - radians(self.longitude)) / 2.0).sin();
         if v == 0.0 {
             return meridian_distance_m(self.latitude, other.latitude);
@@ -83,7 +83,7 @@ impl Point {
 
 /// A unit of length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub enum Unit {
     /// `m`
     Metres,
     /// `km`
@@ -96,7 +96,7 @@ pub(crate) enum Unit {
 
 impl Unit {
     /// Parses the abbreviation of a unit, ignoring case.
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         match text.to_ascii_lowercase().as_slice() {
             b"m" => Some(Unit::Metres),
             b"km" => Some(Unit::Kilometres),
@@ -107,7 +107,7 @@ impl Unit {
     }
 
     /// The length of the unit in metres.
-    pub(crate) fn metres(self) -> f64 {
+    pub fn metres(self) -> f64 {
         match self {
             Unit::Metres => 1.0,
             Unit::Kilometres => 1000.0,
@@ -139,18 +139,18 @@ pub enum Shape {
 
 /// A search area.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Search {
+pub struct Search {
     /// The centre of the area.
-    pub(crate) centre: Point,
+    pub centre: Point,
     /// The shape of the area.
-    pub(crate) shape: Shape,
+    pub shape: Shape,
     /// The unit of the shape's lengths.
-    pub(crate) unit: Unit,
+    pub unit: Unit,
 }
 
 impl Search {
     /// A search within a polygon, whose centre is the spherical mean of its corners.
-    pub(crate) fn polygon(corners: Box<[Point]>) -> Self {
+    pub fn polygon(corners: Box<[Point]>) -> Self {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for corner in &corners {
             let (longitude, latitude) = (radians(corner.longitude), radians(corner.latitude));
@@ -165,7 +165,7 @@ impl Search {
 
     /// The distance in metres from the centre to the point that a score represents, and that point; `None` if
     /// it is outside the area.
-    pub(crate) fn measure(&self, score: f64) -> Option<(f64, Point)> {
+    pub fn measure(&self, score: f64) -> Option<(f64, Point)> {
         let point = Point::from_score(score);
         let distance_m = match &self.shape {
             Shape::Circle { radius } => {
@@ -189,7 +189,7 @@ impl Search {
     /// The ranges of scores (start inclusive, end exclusive) that contain every place in the area, and
     /// others. There are at most nine, in the order in which Redis reads them, which is the order of unsorted
     /// results.
-    pub(crate) fn ranges(&self) -> impl Iterator<Item = (f64, f64)> + use<> {
+    pub fn ranges(&self) -> impl Iterator<Item = (f64, f64)> + use<> {
         let bounds = self.bounds();
         let mut steps = self.first_steps();
         let mut centre = Cell::of(self.centre, steps, LATITUDES);

@@ -21,9 +21,9 @@ mod fields;
 mod tests;
 
 use super::listpack::{self, Draft, Element, Listpack};
-use crate::store::defrag::{Mover, Position};
-use crate::store::journal::{Journal, Name};
-use crate::store::table::{Keyed, LookupStage};
+use crate::defrag::{Mover, Position};
+use crate::journal::{Journal, Name};
+use crate::table::{Keyed, LookupStage};
 use field::Field;
 use fields::Fields;
 use std::collections::HashSet;
@@ -36,9 +36,9 @@ const MAX_PACKED_TABLE_BYTES: usize = 8 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashLimits {
     /// `hash-max-listpack-entries`: fields.
-    pub(crate) max_listpack_entries: usize,
+    pub max_listpack_entries: usize,
     /// `hash-max-listpack-value`: bytes of the longest name or value.
-    pub(crate) max_listpack_value: usize,
+    pub max_listpack_value: usize,
 }
 
 impl Default for HashLimits {
@@ -87,7 +87,7 @@ impl Default for Hash {
 
 impl Hash {
     /// An empty hash.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Hash { form: Form::Listpack(Listpack::new(), Reported::Listpack) }
     }
 
@@ -112,25 +112,25 @@ impl Hash {
     }
 
     /// The listpack in which it is stored, whatever its encoding.
-    pub(crate) fn packed(&self) -> Option<&Listpack> {
+    pub fn packed(&self) -> Option<&Listpack> {
         let Form::Listpack(listpack, _) = &self.form else { return None };
         Some(listpack)
     }
 
     /// Hides exactly the fields that expire at `now_ms` (Unix time in ms) or before.
-    pub(crate) fn hide_due(&mut self, now_ms: u64) {
+    pub fn hide_due(&mut self, now_ms: u64) {
         if let Form::Table(fields) = &mut self.form {
             fields.hide_due(now_ms);
         }
     }
 
     /// Whether any field is hidden.
-    pub(crate) fn hides_any(&self) -> bool {
+    pub fn hides_any(&self) -> bool {
         matches!(&self.form, Form::Table(fields) if fields.hides_any())
     }
 
     /// Number of visible fields.
-    pub(crate) fn visible_len(&self) -> usize {
+    pub fn visible_len(&self) -> usize {
         match &self.form {
             Form::Table(fields) if fields.hides_any() => fields.visible().count(),
             _ => self.len(),
@@ -138,7 +138,7 @@ impl Hash {
     }
 
     /// The visible fields with their values, in the order of [`Hash::iter`].
-    pub(crate) fn visible(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
+    pub fn visible(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
             Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
@@ -147,7 +147,7 @@ impl Hash {
     }
 
     /// Number of fields, including hidden ones.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.len() / 2,
             Form::Table(fields) => fields.table().len(),
@@ -155,7 +155,7 @@ impl Hash {
     }
 
     /// Whether there are no fields.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.is_empty(),
             Form::Table(fields) => fields.table().is_empty(),
@@ -179,7 +179,7 @@ impl Hash {
     }
 
     /// [`Hash::allocated_bytes`] without visiting the table.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         match &self.form {
             Form::Listpack(listpack, _) => listpack.byte_len(),
             Form::Table(fields) => size_of::<Fields>() + fields.weight(),
@@ -195,7 +195,7 @@ impl Hash {
     }
 
     /// The value of `field`.
-    pub(crate) fn get(&self, field: &[u8]) -> Option<Element<'_>> {
+    pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
         match &self.form {
             Form::Listpack(listpack, _) => Some(listpack.at(find(listpack, field)?.1)),
             Form::Table(fields) => Some(Element::Str(fields.find(field)?.value())),
@@ -203,7 +203,7 @@ impl Hash {
     }
 
     /// Whether the field exists.
-    pub(crate) fn contains(&self, field: &[u8]) -> bool {
+    pub fn contains(&self, field: &[u8]) -> bool {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).is_some(),
             Form::Table(fields) => fields.find(field).is_some(),
@@ -211,17 +211,17 @@ impl Hash {
     }
 
     /// Length of the value of `field` in bytes; 0 if the field does not exist.
-    pub(crate) fn value_len(&self, field: &[u8]) -> usize {
+    pub fn value_len(&self, field: &[u8]) -> usize {
         self.get(field).map_or(0, Element::text_len)
     }
 
     /// Stores a field without an expiry; returns whether it is new.
-    pub(crate) fn set(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub fn set(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         self.store(field, value, limits, false)
     }
 
     /// Stores fields without an expiry, in order; returns how many are new.
-    pub(crate) fn set_all<'a>(
+    pub fn set_all<'a>(
         &mut self,
         pairs: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone,
         limits: HashLimits,
@@ -239,13 +239,13 @@ impl Hash {
     }
 
     /// Stores a field and keeps its existing expiry; returns whether the field is new.
-    pub(crate) fn set_keeping_expiry(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub fn set_keeping_expiry(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         self.store(field, value, limits, true)
     }
 
     /// Replaces the value of a field with the integer that `change` computes from it, and returns that
     /// integer. The field keeps its expiry. If `change` fails, nothing changes.
-    pub(crate) fn change_int<E>(
+    pub fn change_int<E>(
         &mut self,
         field: &[u8],
         limits: HashLimits,
@@ -269,12 +269,12 @@ impl Hash {
     }
 
     /// Stores a field if it does not exist; returns whether it did.
-    pub(crate) fn set_if_absent(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
+    pub fn set_if_absent(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         !self.contains(field) && self.store(field, value, limits, false)
     }
 
     /// Removes a field; returns whether it existed.
-    pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
+    pub fn remove(&mut self, field: &[u8]) -> bool {
         match &mut self.form {
             Form::Listpack(listpack, _) => {
                 let Some((name, _)) = find(listpack, field) else { return false };
@@ -286,7 +286,7 @@ impl Hash {
     }
 
     /// Converts to a table now if `count` fields that are about to be added would not fit into a listpack.
-    pub(crate) fn expect_fields(&mut self, count: usize, limits: HashLimits) {
+    pub fn expect_fields(&mut self, count: usize, limits: HashLimits) {
         if count > limits.max_listpack_entries {
             self.make_table();
         }
@@ -294,7 +294,7 @@ impl Hash {
 
     /// All fields with their values, including hidden ones: in insertion order for a listpack, in no
     /// particular order for a table.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Element<'_>, Element<'_>)> {
         let (listpack, fields) = match &self.form {
             Form::Listpack(listpack, _) => (listpack.iter(), None),
             Form::Table(fields) => (listpack::Iter::default(), Some(fields)),
@@ -304,12 +304,7 @@ impl Hash {
 
     /// Visits at least `count` fields (all of a listpack), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A field that is present during the whole scan is visited exactly once.
-    pub(crate) fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-        mut visit: impl FnMut(Element<'_>, Element<'_>),
-    ) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, Element<'_>)) -> u64 {
         match &self.form {
             Form::Listpack(listpack, _) => {
                 Pairs(listpack.iter()).for_each(|(name, value)| visit(name, value));
@@ -325,7 +320,7 @@ impl Hash {
     }
 
     /// A uniformly random field.
-    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, Element<'_>)> {
+    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, Element<'_>)> {
         match &self.form {
             Form::Listpack(listpack, _) if listpack.is_empty() => None,
             Form::Listpack(listpack, _) => {
@@ -343,7 +338,7 @@ impl Hash {
 
     /// Visits `count` random fields, possibly with repetitions, until `visit` wants no more; none if the hash
     /// is empty.
-    pub(crate) fn random_many(
+    pub fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -366,7 +361,7 @@ impl Hash {
     }
 
     /// Visits `count` distinct random fields, or all if there are fewer.
-    pub(crate) fn sample(
+    pub fn sample(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -404,7 +399,7 @@ impl Hash {
 
     /// The expiry of `field` as Unix time in ms: `None` if the field does not exist, `Some(None)` if it does
     /// not expire.
-    pub(crate) fn expiry(&self, field: &[u8]) -> Option<Option<u64>> {
+    pub fn expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.find(field).map(Field::expiry_ms),
@@ -412,13 +407,13 @@ impl Hash {
     }
 
     /// The journal of a large hash.
-    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+    pub fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Table(fields) = &mut self.form else { return None };
         Some(&mut fields.journal)
     }
 
-    /// The names in one segment of a large hash: see [`Table::segment`](crate::store::table::Table::segment).
-    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+    /// The names in one segment of a large hash: see [`Table::segment`](crate::table::Table::segment).
+    pub fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Table(fields) = &self.form else { return None };
         fields.table().keys_in(segment)
     }
@@ -435,13 +430,13 @@ impl Hash {
     }
 
     /// The value and the expiry of a field of a large hash, even if it is hidden.
-    pub(crate) fn stored(&self, field: &[u8]) -> Option<(&[u8], Option<u64>)> {
+    pub fn stored(&self, field: &[u8]) -> Option<(&[u8], Option<u64>)> {
         let Form::Table(fields) = &self.form else { return None };
         fields.table().find(field).map(|field| (field.value(), field.expiry_ms()))
     }
 
     /// [`Hash::expiry`] of any field, including hidden ones.
-    pub(crate) fn stored_expiry(&self, field: &[u8]) -> Option<Option<u64>> {
+    pub fn stored_expiry(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.form {
             Form::Listpack(listpack, _) => find(listpack, field).map(|_| None),
             Form::Table(fields) => fields.table().find(field).map(Field::expiry_ms),
@@ -449,7 +444,7 @@ impl Hash {
     }
 
     /// Sets the expiry of `field` (Unix time in ms) or removes it; returns false if the field does not exist.
-    pub(crate) fn set_expiry(&mut self, field: &[u8], expiry_ms: Option<u64>) -> bool {
+    pub fn set_expiry(&mut self, field: &[u8], expiry_ms: Option<u64>) -> bool {
         if !self.contains(field) {
             return false;
         }
@@ -460,7 +455,7 @@ impl Hash {
     }
 
     /// The earliest expiry of any field, as Unix time in ms.
-    pub(crate) fn next_expiry(&self) -> Option<u64> {
+    pub fn next_expiry(&self) -> Option<u64> {
         match &self.form {
             Form::Listpack(..) => None,
             Form::Table(fields) => fields.next_expiry(),
@@ -468,7 +463,7 @@ impl Hash {
     }
 
     /// Whether more than `count` fields, but not all, expire at `now_ms` or before.
-    pub(crate) fn has_many_due(&self, now_ms: u64, count: usize) -> bool {
+    pub fn has_many_due(&self, now_ms: u64, count: usize) -> bool {
         match &self.form {
             Form::Listpack(..) => false,
             Form::Table(fields) => fields.has_many_due(now_ms, count) && !fields.are_all_due(now_ms),
@@ -532,7 +527,7 @@ impl Hash {
         }
     }
 
-    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    /// See [`Object::defragment`](crate::value::Object::defragment).
     pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
         match &mut self.form {
             Form::Listpack(listpack, _) => {

@@ -26,7 +26,7 @@ mod bulk;
 mod tests;
 
 /// Number of registers of a sketch.
-pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
+pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Bytes of a dense sketch.
 pub(crate) const DENSE_BYTES: usize = HEADER + REGISTERS * REGISTER_BITS / 8;
 
@@ -48,7 +48,7 @@ const ZERO_MAX_RUN: usize = 64;
 
 /// The encoding of a sketch's registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub enum Encoding {
     /// Six bits for each register.
     Dense,
     /// Runs of equal registers.
@@ -57,7 +57,7 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// The name that PFDEBUG ENCODING returns.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Encoding::Dense => "dense",
             Encoding::Sparse => "sparse",
@@ -67,10 +67,10 @@ impl Encoding {
 
 /// The registers of a sketch are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Corrupted;
+pub struct Corrupted;
 
 /// A sketch without elements.
-pub(crate) fn empty() -> Vec<u8> {
+pub fn empty() -> Vec<u8> {
     let mut hll = vec![0; HEADER];
     hll[..MAGIC.len()].copy_from_slice(MAGIC);
     hll[ENCODING_AT] = 1;
@@ -80,7 +80,7 @@ pub(crate) fn empty() -> Vec<u8> {
 
 /// The encoding of a sketch; `None` if `bytes` have no valid header. The registers of a sparse sketch may
 /// still be corrupted.
-pub(crate) fn encoding(bytes: &[u8]) -> Option<Encoding> {
+pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
     if bytes.len() < HEADER || !bytes.starts_with(MAGIC) {
         return None;
     }
@@ -93,31 +93,31 @@ pub(crate) fn encoding(bytes: &[u8]) -> Option<Encoding> {
 
 /// Adds `element`; returns whether a register, and so possibly the count, has changed. A sparse sketch that
 /// would exceed `sparse_max_bytes`, including the header, is converted to dense.
-pub(crate) fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Corrupted> {
+pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Corrupted> {
     let (index, value) = place(element);
     raise(hll, Cursor::START, index, value, sparse_max_bytes)
 }
 
 /// The count cached by [`cache_count`], unless the sketch has changed since.
-pub(crate) fn cached_count(hll: &[u8]) -> Option<u64> {
+pub fn cached_count(hll: &[u8]) -> Option<u64> {
     let bytes = hll.get(CACHE_AT..HEADER)?.try_into().ok()?;
     let count = u64::from_le_bytes(bytes);
     (bytes[STALE_AT - CACHE_AT] & STALE == 0).then_some(count)
 }
 
 /// Stores `count` in the sketch.
-pub(crate) fn cache_count(hll: &mut [u8], count: u64) {
+pub fn cache_count(hll: &mut [u8], count: u64) {
     hll[CACHE_AT..HEADER].copy_from_slice(&count.to_le_bytes());
 }
 
 /// Marks the cached count as stale. [`add`] does this for a sparse sketch it changes; commands that may have
 /// changed a dense sketch, or have created one, must call this function.
-pub(crate) fn invalidate_count(hll: &mut [u8]) {
+pub fn invalidate_count(hll: &mut [u8]) {
     hll[STALE_AT] |= STALE;
 }
 
 /// Computes the estimated number of distinct elements from the registers.
-pub(crate) fn count(hll: &[u8]) -> Result<u64, Corrupted> {
+pub fn count(hll: &[u8]) -> Result<u64, Corrupted> {
     let mut histogram = [0u32; 1 << REGISTER_BITS];
     match encoding(hll).ok_or(Corrupted)? {
         Encoding::Dense => {
@@ -131,7 +131,7 @@ pub(crate) fn count(hll: &[u8]) -> Result<u64, Corrupted> {
 }
 
 /// Converts a sparse sketch to dense and keeps its cached count; returns whether it was sparse.
-pub(crate) fn to_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupted> {
+pub fn to_dense(hll: &mut Vec<u8>) -> Result<bool, Corrupted> {
     if encoding(hll).ok_or(Corrupted)? == Encoding::Dense {
         return Ok(false);
     }
@@ -171,7 +171,7 @@ pub fn decode(hll: &[u8]) -> Option<String> {
 }
 
 /// The registers of a union of sketches, one byte each.
-pub(crate) struct Union {
+pub struct Union {
     registers: Box<[u8]>,
     any_dense: bool,
 }
@@ -184,7 +184,7 @@ impl Default for Union {
 
 impl Union {
     /// Merges a sketch into the union.
-    pub(crate) fn merge(&mut self, hll: &[u8]) -> Result<(), Corrupted> {
+    pub fn merge(&mut self, hll: &[u8]) -> Result<(), Corrupted> {
         match encoding(hll).ok_or(Corrupted)? {
             Encoding::Dense => {
                 self.any_dense = true;
@@ -206,7 +206,7 @@ impl Union {
     }
 
     /// The estimated number of distinct elements of the union.
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         estimate(&bulk::histogram(&self.registers))
     }
 
@@ -220,13 +220,13 @@ impl Union {
     }
 
     /// The values of all registers, at most 63.
-    pub(crate) fn registers(&self) -> &[u8] {
+    pub fn registers(&self) -> &[u8] {
         &self.registers
     }
 
     /// Raises the registers of `hll` to those of the union, as PFMERGE does with its destination, and marks
     /// its count as stale. The result is dense if any merged sketch was, or if it cannot be sparse.
-    pub(crate) fn store(&self, hll: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Corrupted> {
+    pub fn store(&self, hll: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Corrupted> {
         if self.any_dense {
             to_dense(hll)?;
             let mut registers = self.registers.clone();
@@ -248,7 +248,7 @@ impl Union {
 
 /// The register that an element selects and the value it requires, 1 to 51.
 fn place(element: &[u8]) -> (usize, u8) {
-    let hash = crate::store::murmur::murmur64(element, 0xadc8_3b19);
+    let hash = crate::murmur::murmur64(element, 0xadc8_3b19);
     // The extra bit limits the run to fifty zeros.
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros();
     (hash as usize & (REGISTERS - 1), run as u8 + 1)

@@ -13,7 +13,7 @@
 //!
 //! Invariant: `bytes` passes [`IntSet::validate`], or is only the header of an empty set.
 
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 
 /// Size of the header in bytes.
 const HEADER: usize = 8;

@@ -22,20 +22,21 @@ mod print;
 mod tests;
 mod tree;
 
-pub(crate) use edit::Draft;
-pub(crate) use node::{Kind, Node};
-pub(crate) use number::{Number, Precision};
-pub(crate) use path::{Budget, Forecast, Path, PathError, VISIT_NS};
-pub(crate) use pieces::{PieceWriter, Pieces};
-pub(crate) use print::{Style, TextWriter};
+pub use edit::Draft;
+pub use node::{Kind, Node};
+pub use number::{Number, Precision};
+pub(crate) use path::VISIT_NS;
+pub use path::{Budget, Forecast, Path, PathError};
+pub use pieces::{PieceWriter, Pieces};
+pub use print::{Style, TextWriter};
 
-use crate::store::defrag::{Mover, Position};
+use crate::defrag::{Mover, Position};
 use std::fmt;
 use std::sync::Arc;
 use tree::Tree;
 
 /// How deeply commands may nest arrays and objects, as in Redis.
-pub(crate) const MAX_DEPTH: usize = 127;
+pub const MAX_DEPTH: usize = 127;
 /// How deeply they may be nested in a document that is loaded. Valkey allows one level more.
 const MAX_LOADED_DEPTH: usize = MAX_DEPTH + 1;
 
@@ -51,7 +52,7 @@ enum Form {
 
 /// Why bytes are not a document.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct JsonError(String);
+pub struct JsonError(String);
 
 impl fmt::Display for JsonError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
@@ -61,7 +62,7 @@ impl fmt::Display for JsonError {
 
 impl Json {
     /// The whole document.
-    pub(crate) fn root(&self) -> Node<'_> {
+    pub fn root(&self) -> Node<'_> {
         match &self.0 {
             Form::Packed(bytes) => Node::of_block(bytes),
             Form::Tree(tree) => Node::of_tree(tree),
@@ -69,17 +70,17 @@ impl Json {
     }
 
     /// The length of the compact text, which is known without printing it.
-    pub(crate) fn text_len(&self) -> usize {
+    pub fn text_len(&self) -> usize {
         self.root().text_len()
     }
 
     /// The bytes that a clone allocates.
-    pub(crate) fn clone_bytes(&self) -> usize {
+    pub fn clone_bytes(&self) -> usize {
         if let Form::Packed(bytes) = &self.0 { bytes.len() } else { 0 }
     }
 
     /// Whether it is an unchanged clone of `other`. Unlike a comparison, this is quick for large documents.
-    pub(crate) fn is_clone_of(&self, other: &Json) -> bool {
+    pub fn is_clone_of(&self, other: &Json) -> bool {
         match (&self.0, &other.0) {
             (Form::Packed(own), Form::Packed(other)) => own == other,
             (Form::Tree(own), Form::Tree(other)) => Arc::ptr_eq(own, other),
@@ -88,7 +89,7 @@ impl Json {
     }
 
     /// The allocated bytes, including those shared with clones.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         self.root().weight()
     }
 

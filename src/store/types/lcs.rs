@@ -7,35 +7,35 @@
 //! Invariant: if there are several longest subsequences, the result and its division into matches are those
 //! of Redis.
 
-use crate::memory;
+use shoal_base::memory;
 
 /// A run of bytes of the subsequence that is contiguous in both strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Match {
+pub struct Match {
     /// Start in the first string.
-    pub(crate) a: usize,
+    pub a: usize,
     /// Start in the second string.
-    pub(crate) b: usize,
+    pub b: usize,
     /// Length in bytes, at least one.
-    pub(crate) len: usize,
+    pub len: usize,
 }
 
 /// The table would exceed the limit or the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooLarge;
+pub struct TooLarge;
 
 /// The longest common subsequence as a list of matches, from the last to the first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Subsequence {
+pub struct Subsequence {
     /// Total length of the matches in bytes.
-    pub(crate) len: usize,
+    pub len: usize,
     /// The matches, from the last to the first.
-    pub(crate) matches: Vec<Match>,
+    pub matches: Vec<Match>,
 }
 
 impl Subsequence {
     /// Finds the longest common subsequence of `a` and `b` with a table of at most `max_bytes`.
-    pub(crate) fn find(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
+    pub fn find(a: &[u8], b: &[u8], max_bytes: u64) -> Result<Self, TooLarge> {
         let width = b.len() + 1;
         let table = Table::fill(a, b, max_bytes)?;
         let mut matches: Vec<Match> = Vec::new();
@@ -59,13 +59,13 @@ impl Subsequence {
     }
 
     /// The bytes of the subsequence; `a` is the first string.
-    pub(crate) fn text(&self, a: &[u8]) -> Vec<u8> {
+    pub fn text(&self, a: &[u8]) -> Vec<u8> {
         self.matches.iter().rev().flat_map(|part| &a[part.a..part.a + part.len]).copied().collect()
     }
 }
 
 /// The length of the longest common subsequence of `a` and `b`, with the same limit as [`Subsequence::find`].
-pub(crate) fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLarge> {
+pub fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLarge> {
     Table::check(a, b, max_bytes)?;
     // One row is enough memory; the limit still bounds the time.
     let mut row = vec![0u32; b.len() + 1];
@@ -83,7 +83,7 @@ pub(crate) fn length(a: &[u8], b: &[u8], max_bytes: u64) -> Result<usize, TooLar
 }
 
 /// Checks that the table for `a` and `b` has at most `max_bytes`, whether or not they are free.
-pub(crate) fn check_limit(a: &[u8], b: &[u8], max_bytes: u64) -> Result<(), TooLarge> {
+pub fn check_limit(a: &[u8], b: &[u8], max_bytes: u64) -> Result<(), TooLarge> {
     Table::check(a, b, max_bytes).map(drop)
 }
 

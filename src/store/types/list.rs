@@ -15,7 +15,7 @@ mod quicklist;
 mod tests;
 
 use super::listpack::{self, Element, Listpack, Needle};
-use crate::store::defrag::{Mover, Position};
+use crate::defrag::{Mover, Position};
 use quicklist::Quicklist;
 use std::ops::Range;
 
@@ -29,7 +29,7 @@ const SIZES: [usize; 5] = [4096, 8192, 16_384, 32_768, 65_536];
 pub struct ListLimits {
     /// `list-max-listpack-size`: elements per listpack if positive (0 means 1); -1 to -5 mean 4, 8, 16, 32,
     /// 64 KiB per listpack.
-    pub(crate) max_listpack_size: i32,
+    pub max_listpack_size: i32,
 }
 
 impl Default for ListLimits {
@@ -128,16 +128,13 @@ impl Default for List {
 
 impl List {
     /// An empty list.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         List { form: Form::Listpack(Counted::default()) }
     }
 
     /// Builds a list from the elements of dumped listpacks, which may have any size; `None` if there are no
     /// elements.
-    pub(crate) fn from_listpacks(
-        listpacks: impl IntoIterator<Item = Listpack>,
-        limits: ListLimits,
-    ) -> Option<Self> {
+    pub fn from_listpacks(listpacks: impl IntoIterator<Item = Listpack>, limits: ListLimits) -> Option<Self> {
         let mut quicklist = Quicklist::default();
         for listpack in listpacks {
             quicklist.append_listpack(listpack, limits);
@@ -150,18 +147,18 @@ impl List {
     }
 
     /// The listpacks of the list in order, for a dump.
-    pub(crate) fn listpacks(&self) -> impl Iterator<Item = &Listpack> {
+    pub fn listpacks(&self) -> impl Iterator<Item = &Listpack> {
         (0..).map_while(|nth| self.listpack(nth))
     }
 
-    /// The [stamp](crate::store::journal::Stamp) of the `nth` listpack of a quicklist.
-    pub(crate) fn stamp(&mut self, nth: usize) -> Option<u64> {
+    /// The [stamp](crate::journal::Stamp) of the `nth` listpack of a quicklist.
+    pub fn stamp(&mut self, nth: usize) -> Option<u64> {
         let Form::Quicklist(quicklist) = &mut self.form else { return None };
         quicklist.stamp(nth)
     }
 
     /// The listpack of a small list; `None` for a quicklist.
-    pub(crate) fn as_listpack(&self) -> Option<&Listpack> {
+    pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(only) => Some(&only.listpack),
             Form::Quicklist(_) => None,
@@ -169,7 +166,7 @@ impl List {
     }
 
     /// Number of elements.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match &self.form {
             Form::Listpack(only) => only.len,
             Form::Quicklist(quicklist) => quicklist.len(),
@@ -177,12 +174,12 @@ impl List {
     }
 
     /// Whether there are no elements.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub(crate) fn encoding(&self) -> &'static str {
+    pub fn encoding(&self) -> &'static str {
         match self.form {
             Form::Listpack(_) => "listpack",
             Form::Quicklist(_) => "quicklist",
@@ -190,7 +187,7 @@ impl List {
     }
 
     /// Allocated bytes, in constant time.
-    pub(crate) fn allocated_bytes(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         match &self.form {
             Form::Listpack(only) => only.listpack.byte_len(),
             Form::Quicklist(quicklist) => size_of::<Quicklist>() + quicklist.allocated_bytes(),
@@ -206,19 +203,19 @@ impl List {
     }
 
     /// The element at `index`; negative indexes count from the end.
-    pub(crate) fn get(&self, index: i64) -> Option<Element<'_>> {
+    pub fn get(&self, index: i64) -> Option<Element<'_>> {
         let (listpack, position) = self.locate(self.resolve(index)?);
         Some(self.listpack(listpack)?.at(position))
     }
 
     /// Iterates over all elements from front to back.
-    pub(crate) fn iter(&self) -> Iter<'_> {
+    pub fn iter(&self) -> Iter<'_> {
         self.iter_from(0, End::Back)
     }
 
     /// Iterates from the element at `index`, counted from the front, towards `end`. Empty if there is no such
     /// element.
-    pub(crate) fn iter_from(&self, index: usize, end: End) -> Iter<'_> {
+    pub fn iter_from(&self, index: usize, end: End) -> Iter<'_> {
         let none = Iter { list: self, next: None, current: listpack::Iter::default(), toward: end };
         if index >= self.len() {
             return none;
@@ -234,7 +231,7 @@ impl List {
 
     /// Visits the existing elements of `range` in order. An iterator takes twice the instructions: it can go
     /// in either direction and has to check for each element which listpack it is in.
-    pub(crate) fn visit(&self, range: Range<usize>, mut visit: impl FnMut(Element<'_>)) {
+    pub fn visit(&self, range: Range<usize>, mut visit: impl FnMut(Element<'_>)) {
         let mut left = range.len();
         if range.start >= self.len() {
             return;
@@ -257,7 +254,7 @@ impl List {
     /// The indexes of elements equal to `value`, as in LPOS. `rank` 1 starts at the first match, 2 at the
     /// second; negative ranks search from the end. Returns at most `most` indexes and compares at most
     /// `compared` elements.
-    pub(crate) fn positions(&self, value: &[u8], rank: i64, most: usize, compared: usize) -> Vec<usize> {
+    pub fn positions(&self, value: &[u8], rank: i64, most: usize, compared: usize) -> Vec<usize> {
         let needle = Needle::new(value);
         let last = self.len().saturating_sub(1);
         let (from, toward) = if rank < 0 { (last, End::Front) } else { (0, End::Back) };
@@ -273,10 +270,10 @@ impl List {
     }
 
     /// Maximum size of an element in bytes.
-    pub(crate) const MAX_ELEMENT_BYTES: usize = Listpack::MAX_BYTES - 64;
+    pub const MAX_ELEMENT_BYTES: usize = Listpack::MAX_BYTES - 64;
 
     /// Pushes `values` one after the other at `end`.
-    pub(crate) fn push<'a, I>(&mut self, end: End, values: I, limits: ListLimits)
+    pub fn push<'a, I>(&mut self, end: End, values: I, limits: ListLimits)
     where
         I: IntoIterator<Item = &'a [u8]>,
         I::IntoIter: Clone,
@@ -293,12 +290,7 @@ impl List {
     }
 
     /// Removes the element at `end` after passing it to `read`; `None` if the list is empty.
-    pub(crate) fn pop<R>(
-        &mut self,
-        end: End,
-        limits: ListLimits,
-        read: impl FnOnce(Element<'_>) -> R,
-    ) -> Option<R> {
+    pub fn pop<R>(&mut self, end: End, limits: ListLimits, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let result = match &mut self.form {
             Form::Listpack(only) => only.edit(|listpack| pop(listpack, end, read))?,
             Form::Quicklist(quicklist) => quicklist.pop(end, read)?,
@@ -308,7 +300,7 @@ impl List {
     }
 
     /// Replaces the element at `index` (negative indexes count from the end); returns false if there is none.
-    pub(crate) fn set(&mut self, index: i64, value: &[u8], limits: ListLimits) -> bool {
+    pub fn set(&mut self, index: i64, value: &[u8], limits: ListLimits) -> bool {
         let Some(index) = self.resolve(index) else { return false };
         self.make_room(value.len(), 1, limits);
         let (nth, position) = self.locate(index);
@@ -321,18 +313,18 @@ impl List {
     }
 
     /// Inserts `value` before the first element equal to `pivot`; returns false if there is none.
-    pub(crate) fn insert_before(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
+    pub fn insert_before(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
         self.insert(pivot, value, false, limits)
     }
 
     /// Inserts `value` after the first element equal to `pivot`; returns false if there is none.
-    pub(crate) fn insert_after(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
+    pub fn insert_after(&mut self, pivot: &[u8], value: &[u8], limits: ListLimits) -> bool {
         self.insert(pivot, value, true, limits)
     }
 
     /// Removes elements equal to `value`: the first `count` if positive, the last `-count` if negative, all
     /// if 0. Returns the number removed.
-    pub(crate) fn remove(&mut self, count: i64, value: &[u8], limits: ListLimits) -> usize {
+    pub fn remove(&mut self, count: i64, value: &[u8], limits: ListLimits) -> usize {
         let needle = Needle::new(value);
         let end = if count < 0 { End::Back } else { End::Front };
         let most = match count {
@@ -350,7 +342,7 @@ impl List {
     }
 
     /// Removes all elements except those with indexes in `range`, counted from the front.
-    pub(crate) fn trim(&mut self, range: Range<usize>, limits: ListLimits) {
+    pub fn trim(&mut self, range: Range<usize>, limits: ListLimits) {
         let len = self.len();
         let end = range.end.min(len);
         let start = range.start.min(end);
@@ -427,7 +419,7 @@ impl List {
         }
     }
 
-    pub(crate) fn listpack(&self, nth: usize) -> Option<&Listpack> {
+    pub fn listpack(&self, nth: usize) -> Option<&Listpack> {
         match &self.form {
             Form::Listpack(only) => (nth == 0).then_some(&only.listpack),
             Form::Quicklist(quicklist) => quicklist.listpack(nth),
@@ -445,7 +437,7 @@ impl List {
         (nth, position.expect("an index below the length"))
     }
 
-    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    /// See [`Object::defragment`](crate::value::Object::defragment).
     pub(crate) fn defragment(&mut self, at: &mut Position, mover: &mut Mover) -> bool {
         match &mut self.form {
             Form::Listpack(only) => {

@@ -27,11 +27,12 @@ mod tests;
 mod walk;
 
 pub(crate) use draft::Draft;
-pub(crate) use entry::{Element, Needle};
+pub use entry::Element;
+pub(crate) use entry::Needle;
 pub(crate) use spliced::Spliced;
 
 use super::block::Block;
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 use entry::{Encoded, backlen_size, checked_entry_end, decode, entry_end, read_backlen};
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -45,7 +46,7 @@ const UNCOUNTED: u16 = u16::MAX;
 
 /// A sequence of elements in one block of memory.
 #[derive(Clone)]
-pub(crate) struct Listpack {
+pub struct Listpack {
     /// Invariant: a valid listpack with every entry in its shortest encoding, and nothing after it.
     bytes: Block,
 }
@@ -84,7 +85,7 @@ impl Listpack {
 
     /// Reads a listpack from untrusted bytes; `None` unless [`Listpack::validate`] accepts them. Entries that
     /// are not in their shortest encoding are re-encoded.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let is_shortest = Listpack::check(bytes)?;
         let listpack = Listpack { bytes: Block::of(bytes) };
         Some(if is_shortest { listpack } else { Listpack::of(&listpack) })
@@ -97,7 +98,7 @@ impl Listpack {
     }
 
     /// The serialised listpack, as in DUMP.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -151,7 +152,7 @@ impl Listpack {
     }
 
     /// Size of the block in bytes, including header and end byte.
-    pub(crate) fn byte_len(&self) -> usize {
+    pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
@@ -470,7 +471,7 @@ impl<'p> IntoIterator for &'p Listpack {
 
 /// Iterator over the elements of a listpack, from either end.
 #[derive(Clone, Default)]
-pub(crate) struct Iter<'p> {
+pub struct Iter<'p> {
     bytes: &'p [u8],
     /// Position of the next element from the front.
     front: usize,

@@ -14,9 +14,9 @@
 //!
 //! Invariant: `start` is an allocation with exactly the layout given by its own length.
 
-use crate::store::defrag::Mover;
-use crate::store::prefetch::prefetch;
-use crate::store::table::Keyed;
+use crate::defrag::Mover;
+use crate::prefetch::prefetch;
+use crate::table::Keyed;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;

@@ -1,25 +1,25 @@
 //! The values a key can hold.
 
-pub(crate) mod bits;
+pub mod bits;
 mod block;
-pub(crate) mod bloom;
-pub(crate) mod geohash;
-pub(crate) mod hash;
-pub(crate) mod hyperloglog;
+pub mod bloom;
+pub mod geohash;
+pub mod hash;
+pub mod hyperloglog;
 pub(crate) mod intset;
 pub mod json;
-pub(crate) mod lcs;
+pub mod lcs;
 pub mod list;
-pub(crate) mod listpack;
+pub mod listpack;
 mod member;
-pub(crate) mod set;
-pub(crate) mod stream;
-pub(crate) mod zset;
+pub mod set;
+pub mod stream;
+pub mod zset;
 
 use std::ops::Range;
 
 /// The elements from `start` to `stop`, both inclusive, of `len` ones. Negative indexes count from the end.
-pub(crate) fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
+pub fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
     let len = len as i64;
     let from_start = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
     let start = from_start(start).clamp(0, len);
@@ -29,7 +29,7 @@ pub(crate) fn index_range(len: usize, start: i64, stop: i64) -> Range<usize> {
 
 /// Like [`index_range`], but for bytes and bits of strings, where an `end` before the first one means the
 /// first, as in Redis.
-pub(crate) fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
+pub fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
     index_range(len, start, end.max(-(len as i64)))
 }
 
@@ -37,13 +37,13 @@ pub(crate) fn string_range(len: usize, start: i64, end: i64) -> Range<usize> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     /// Of lists.
-    pub(crate) list: list::ListLimits,
+    pub list: list::ListLimits,
     /// Of hashes.
-    pub(crate) hash: hash::HashLimits,
+    pub hash: hash::HashLimits,
     /// Of sets.
-    pub(crate) set: set::SetLimits,
+    pub set: set::SetLimits,
     /// Of sorted sets.
-    pub(crate) zset: zset::ZSetLimits,
+    pub zset: zset::ZSetLimits,
 }
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ mod tests;
 use super::intset::IntSet;
 use super::listpack::{Element, Listpack};
 use super::member::Member;
-use crate::store::defrag::{Mover, Position};
-use crate::store::hasher::hash;
-use crate::store::journal::{Journal, Name};
-use crate::store::table::{Keyed, LookupStage, Table};
-use crate::text::number::parse_i64;
+use crate::defrag::{Mover, Position};
+use crate::hasher::hash;
+use crate::journal::{Journal, Name};
+use crate::table::{Keyed, LookupStage, Table};
+use shoal_base::text::number::parse_i64;
 use std::collections::HashSet;
 
 /// Maximum number of members of an [`IntSet`], whatever the settings, as in Redis.
@@ -28,11 +28,11 @@ const MAX_INTS: usize = 1 << 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetLimits {
     /// `set-max-intset-entries`: members, all of them integers.
-    pub(crate) max_intset_entries: usize,
+    pub max_intset_entries: usize,
     /// `set-max-listpack-entries`: members.
-    pub(crate) max_listpack_entries: usize,
+    pub max_listpack_entries: usize,
     /// `set-max-listpack-value`: bytes of the longest member.
-    pub(crate) max_listpack_value: usize,
+    pub max_listpack_value: usize,
 }
 
 impl Default for SetLimits {
@@ -77,13 +77,13 @@ impl std::fmt::Debug for Set {
 
 impl Set {
     /// An empty set with the encoding `intset`.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Set { form: Form::Ints(IntSet::new()) }
     }
 
     /// An empty set in the encoding suited to `count` members that are about to be added, `first` being one
     /// of them.
-    pub(crate) fn for_members(first: &[u8], count: usize, limits: SetLimits) -> Self {
+    pub fn for_members(first: &[u8], count: usize, limits: SetLimits) -> Self {
         let form = if count <= limits.max_intset_entries && parse_i64(first).is_some() {
             Form::Ints(IntSet::new())
         } else if count <= limits.max_listpack_entries {
@@ -137,7 +137,7 @@ impl Set {
     }
 
     /// The encoding, as reported by OBJECT ENCODING.
-    pub(crate) fn encoding(&self) -> &'static str {
+    pub fn encoding(&self) -> &'static str {
         match self.form {
             Form::Ints(_) => "intset",
             Form::Listpack(_) => "listpack",
@@ -146,7 +146,7 @@ impl Set {
     }
 
     /// Number of members.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match &self.form {
             Form::Ints(ints) => ints.len(),
             Form::Listpack(listpack) => listpack.len(),
@@ -155,7 +155,7 @@ impl Set {
     }
 
     /// Whether there are no members.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         match &self.form {
             Form::Ints(ints) => ints.is_empty(),
             Form::Listpack(listpack) => listpack.is_empty(),
@@ -164,9 +164,9 @@ impl Set {
     }
 
     /// [`Set::allocated_bytes`] without visiting the table.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         let Form::Table(members) = &self.form else { return self.allocated_bytes() };
-        size_of::<Members>() + members.bytes + self.len() * crate::store::table::BYTES_PER_MEMBER
+        size_of::<Members>() + members.bytes + self.len() * crate::table::BYTES_PER_MEMBER
     }
 
     /// Allocated bytes. For a table this visits every segment.
@@ -181,7 +181,7 @@ impl Set {
     // One member.
 
     /// Adds a member; returns whether it is new.
-    pub(crate) fn add<'a>(&mut self, member: impl Into<Element<'a>>, limits: SetLimits) -> bool {
+    pub fn add<'a>(&mut self, member: impl Into<Element<'a>>, limits: SetLimits) -> bool {
         let member = member.into();
         match &mut self.form {
             Form::Ints(ints) => match member.int() {
@@ -216,7 +216,7 @@ impl Set {
     }
 
     /// Removes a member; returns whether it existed.
-    pub(crate) fn remove<'a>(&mut self, member: impl Into<Element<'a>>) -> bool {
+    pub fn remove<'a>(&mut self, member: impl Into<Element<'a>>) -> bool {
         let member = member.into();
         match &mut self.form {
             Form::Ints(ints) => member.int().is_some_and(|int| ints.remove(int)),
@@ -232,7 +232,7 @@ impl Set {
     }
 
     /// Whether the set contains `member`.
-    pub(crate) fn contains<'a>(&self, member: impl Into<Element<'a>>) -> bool {
+    pub fn contains<'a>(&self, member: impl Into<Element<'a>>) -> bool {
         let member = member.into();
         match &self.form {
             Form::Ints(ints) => member.int().is_some_and(|int| ints.contains(int)),
@@ -245,7 +245,7 @@ impl Set {
 
     /// Iterates over the members: ascending for an intset, in insertion order for a listpack, in no
     /// particular order for a table.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Element<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
         let (ints, listpack, members) = match &self.form {
             Form::Ints(ints) => (Some(ints), None, None),
             Form::Listpack(listpack) => (None, Some(listpack), None),
@@ -258,7 +258,7 @@ impl Set {
 
     /// Visits at least `count` members (all of a small set), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A member that is present during the whole scan is visited exactly once.
-    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>)) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>)) -> u64 {
         match &self.form {
             Form::Table(members) => members.table.scan(cursor, count, |member| visit(element(member))),
             _ => {
@@ -269,13 +269,13 @@ impl Set {
     }
 
     /// The journal of a large set.
-    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+    pub fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Table(members) = &mut self.form else { return None };
         Some(&mut members.journal)
     }
 
-    /// The names in one segment of a large set: see [`Table::segment`](crate::store::table::Table::segment).
-    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+    /// The names in one segment of a large set: see [`Table::segment`](crate::table::Table::segment).
+    pub fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Table(members) = &self.form else { return None };
         members.table.keys_in(segment)
     }
@@ -289,7 +289,7 @@ impl Set {
     // Random members.
 
     /// A uniformly random member.
-    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<Element<'_>> {
+    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<Element<'_>> {
         match &self.form {
             Form::Ints(ints) => ints.random(rng).map(Element::Int),
             Form::Listpack(listpack) if listpack.is_empty() => None,
@@ -300,7 +300,7 @@ impl Set {
 
     /// Visits `count` random members, possibly with repetitions, until `visit` wants no more; none if the set
     /// is empty.
-    pub(crate) fn random_many(
+    pub fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -321,7 +321,7 @@ impl Set {
     }
 
     /// Visits `count` distinct random members, or all if there are fewer.
-    pub(crate) fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>)) {
+    pub fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>)) {
         let len = self.len();
         if let Form::Table(members) = &self.form
             && count < len / 3
@@ -354,7 +354,7 @@ impl Set {
 
     /// Converts to a table now if `count` members that are about to be added would not fit into the current
     /// encoding.
-    pub(crate) fn expect_members(&mut self, count: usize, limits: SetLimits) {
+    pub fn expect_members(&mut self, count: usize, limits: SetLimits) {
         let most = match self.form {
             Form::Ints(_) => limits.max_intset_entries,
             Form::Listpack(_) => limits.max_listpack_entries,
@@ -367,7 +367,7 @@ impl Set {
 
     /// Converts back to an intset if all members are integers and their number is within the limit. For newly
     /// computed results.
-    pub(crate) fn compact_ints(&mut self, limits: SetLimits) {
+    pub fn compact_ints(&mut self, limits: SetLimits) {
         if matches!(self.form, Form::Ints(_)) || self.len() > limits.max_intset_entries.min(MAX_INTS) {
             return;
         }
@@ -422,7 +422,7 @@ impl Set {
         }
     }
 
-    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    /// See [`Object::defragment`](crate::value::Object::defragment).
     pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
         match &mut self.form {
             Form::Ints(ints) => ints.defragment(mover),

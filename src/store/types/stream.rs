@@ -17,18 +17,18 @@ mod tests;
 
 pub(crate) use checkpoint::Checkpoint;
 pub use group::Group;
-pub(crate) use group::LoosePending;
-pub(crate) use loose::LooseNode;
+pub use group::LoosePending;
+pub use loose::LooseNode;
 pub(crate) use node::Pairs;
-pub(crate) use producers::Producers;
+pub use producers::Producers;
 
 use super::listpack::Listpack;
-use crate::ordered::{ColdSort, CollectTree};
-use crate::store::defrag::{Mover, Position, TreeKey};
-use crate::store::prefetch::{prefetch, prefetch_lines};
-use crate::store::table::LookupStage;
+use crate::defrag::{Mover, Position, TreeKey};
+use crate::prefetch::{prefetch, prefetch_lines};
+use crate::table::LookupStage;
 use checkpoint::Recording;
 use node::{Node, Slot, packed_bytes};
+use shoal_base::ordered::{ColdSort, CollectTree};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -40,21 +40,21 @@ const SAMPLES: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
     /// Normally Unix time in ms.
-    pub(crate) ms: u64,
+    pub ms: u64,
     /// Sequence number that distinguishes entries of the same ms.
-    pub(crate) seq: u64,
+    pub seq: u64,
 }
 
 impl StreamId {
     /// The smallest id, which no entry can have.
-    pub(crate) const MIN: StreamId = StreamId { ms: 0, seq: 0 };
+    pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     /// The greatest id.
-    pub(crate) const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
+    pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
     /// Parses `ms` or `ms-seq`; `seq` is the default for a missing sequence number. Fails for texts longer
     /// than 127 bytes.
-    pub(crate) fn parse(text: &[u8], seq: u64) -> Option<StreamId> {
-        let number = crate::text::number::parse_u64_as_c;
+    pub fn parse(text: &[u8], seq: u64) -> Option<StreamId> {
+        let number = shoal_base::text::number::parse_u64_as_c;
         if text.len() > 127 {
             return None;
         }
@@ -66,7 +66,7 @@ impl StreamId {
 
     /// The id as clients see it, `ms-seq`.
     #[inline]
-    pub(crate) fn spelled(self) -> SmallVec<[u8; 48]> {
+    pub fn spelled(self) -> SmallVec<[u8; 48]> {
         let mut number = itoa::Buffer::new();
         let mut text = SmallVec::from_slice(number.format(self.ms).as_bytes());
         text.push(b'-');
@@ -75,7 +75,7 @@ impl StreamId {
     }
 
     /// The next id.
-    pub(crate) fn next(self) -> Option<StreamId> {
+    pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => self.ms.checked_add(1).map(|ms| StreamId { ms, seq: 0 }),
@@ -83,7 +83,7 @@ impl StreamId {
     }
 
     /// The previous id.
-    pub(crate) fn prev(self) -> Option<StreamId> {
+    pub fn prev(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => self.ms.checked_sub(1).map(|ms| StreamId { ms, seq: u64::MAX }),
@@ -111,9 +111,9 @@ impl fmt::Display for StreamId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamLimits {
     /// `stream-node-max-bytes`; 0 means no limit.
-    pub(crate) max_bytes: usize,
+    pub max_bytes: usize,
     /// `stream-node-max-entries`; 0 means no limit.
-    pub(crate) max_entries: usize,
+    pub max_entries: usize,
 }
 
 impl Default for StreamLimits {
@@ -124,7 +124,7 @@ impl Default for StreamLimits {
 
 /// The entries that a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keep {
+pub enum Keep {
     /// At most this many of the newest entries.
     Newest(u64),
     /// The entries from this id on.
@@ -134,7 +134,7 @@ pub(crate) enum Keep {
 /// What deleting an entry does about the consumer groups that still refer to it: those it is pending in, and
 /// those it was not delivered to yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum References {
+pub enum References {
     /// It stays pending there.
     #[default]
     Keep,
@@ -147,9 +147,9 @@ pub(crate) enum References {
 /// An entry as returned by a range query.
 pub struct Entry<'s> {
     /// The id of the entry.
-    pub(crate) id: StreamId,
+    pub id: StreamId,
     /// The fields and their values.
-    pub(crate) pairs: Pairs<'s>,
+    pub pairs: Pairs<'s>,
 }
 
 /// Entries ordered by id, with their consumer groups.
@@ -158,21 +158,21 @@ pub struct Stream {
     nodes: VecDeque<Node>,
     len: u64,
     /// The greatest id the stream has had.
-    pub(crate) last_id: StreamId,
+    pub last_id: StreamId,
     /// The greatest id of a deleted entry.
-    pub(crate) max_deleted_id: StreamId,
+    pub max_deleted_id: StreamId,
     /// Number of entries ever added.
-    pub(crate) entries_added: u64,
+    pub entries_added: u64,
     groups: BTreeMap<Box<[u8]>, Group>,
     /// What is known of idempotent producers, if there have been any.
-    pub(crate) producers: Option<Box<Producers>>,
+    pub producers: Option<Box<Producers>>,
     recording: Recording,
 }
 
 impl Stream {
     /// A stream without entries.
-    #[cfg(test)]
-    pub(crate) fn new() -> Stream {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn new() -> Stream {
         Stream::default()
     }
 
@@ -211,17 +211,17 @@ impl Stream {
     }
 
     /// Number of entries.
-    pub(crate) fn len(&self) -> u64 {
+    pub fn len(&self) -> u64 {
         self.len
     }
 
     /// Whether the stream has no entries.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Number of nodes.
-    pub(crate) fn node_count(&self) -> usize {
+    pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
@@ -231,19 +231,19 @@ impl Stream {
     }
 
     /// The consumer groups by name.
-    pub(crate) fn groups(&self) -> &BTreeMap<Box<[u8]>, Group> {
+    pub fn groups(&self) -> &BTreeMap<Box<[u8]>, Group> {
         &self.groups
     }
 
     /// The consumer groups by name, mutable. No checkpoint records changes made this way, so commands must not use it.
-    pub(crate) fn groups_mut(&mut self) -> &mut BTreeMap<Box<[u8]>, Group> {
+    pub fn groups_mut(&mut self) -> &mut BTreeMap<Box<[u8]>, Group> {
         &mut self.groups
     }
 
     /// The part of the stream that a reader needs who wants up to `count` entries after `after`, and those that are `pending`:
     /// these entries, the first of each of their nodes, and `group`, if given, without its other pending entries. Its counts are not
     /// valid, so a read of a group must be repeated on the stream itself.
-    pub(crate) fn excerpt(
+    pub fn excerpt(
         &self,
         after: StreamId,
         count: usize,
@@ -307,7 +307,7 @@ impl Stream {
     }
 
     /// About the memory of its entries.
-    pub(crate) fn node_bytes(&self) -> usize {
+    pub fn node_bytes(&self) -> usize {
         let step = self.nodes.len() / SAMPLES + 1;
         let measured = self.nodes.iter().step_by(step);
         let count = measured.len().max(1);
@@ -317,22 +317,22 @@ impl Stream {
     }
 
     /// The id of the first entry.
-    pub(crate) fn first_id(&self) -> Option<StreamId> {
+    pub fn first_id(&self) -> Option<StreamId> {
         self.nodes.front()?.slots().next().map(|slot| slot.id)
     }
 
     /// The id of the last entry.
-    pub(crate) fn last_entry_id(&self) -> Option<StreamId> {
+    pub fn last_entry_id(&self) -> Option<StreamId> {
         self.nodes.back()?.slots().last().map(|slot| slot.id)
     }
 
     /// Whether an entry with these `pairs` fits into one node, as it must.
-    pub(crate) fn can_hold<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
+    pub fn can_hold<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
         packed_bytes(pairs) < Listpack::MAX_BYTES
     }
 
     /// Adds an entry. Its id must be greater than [`Stream::last_id`].
-    pub(crate) fn add<'a>(
+    pub fn add<'a>(
         &mut self,
         id: StreamId,
         pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
@@ -379,7 +379,7 @@ impl Stream {
     }
 
     /// The entries from `start` to `end`, both inclusive.
-    pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.nodes_between(start, end)
             .flat_map(|node| node.slots().map(move |slot| (node, slot)))
             .skip_while(move |(_, slot)| slot.id < start)
@@ -388,7 +388,7 @@ impl Stream {
     }
 
     /// The entries from `end` back to `start`, both inclusive.
-    pub(crate) fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.nodes_between(start, end).rev().flat_map(move |node| {
             let slots: Vec<Slot> = node.slots().filter(|slot| slot.id >= start && slot.id <= end).collect();
             slots.into_iter().rev().map(|slot| node.entry(&slot))
@@ -419,12 +419,12 @@ impl Stream {
     }
 
     /// Whether the stream has an entry with this id.
-    pub(crate) fn contains(&self, id: StreamId) -> bool {
+    pub fn contains(&self, id: StreamId) -> bool {
         self.range(id, id).next().is_some()
     }
 
     /// Removes the entry with this id; returns false if there is none.
-    pub(crate) fn remove(&mut self, id: StreamId) -> bool {
+    pub fn remove(&mut self, id: StreamId) -> bool {
         let Some(at) = self.nodes_until(id).checked_sub(1) else { return false };
         let node = &mut self.nodes[at];
         let Some(slot) = node.slots().find(|slot| slot.id == id) else { return false };
@@ -448,7 +448,7 @@ impl Stream {
 
     /// Removes the entry with this id unless `references` forbids it; returns whether it did, or `None` if it
     /// is still referenced.
-    pub(crate) fn remove_referenced(&mut self, id: StreamId, references: References) -> Option<bool> {
+    pub fn remove_referenced(&mut self, id: StreamId, references: References) -> Option<bool> {
         match references {
             References::Keep => {}
             References::Delete => {
@@ -467,12 +467,7 @@ impl Stream {
 
     /// Removes the oldest entries that `references` allows to remove until `keep` is satisfied, but at most
     /// `limit` (0 means no limit); returns their ids.
-    pub(crate) fn trim_one_by_one(
-        &mut self,
-        keep: Keep,
-        references: References,
-        limit: u64,
-    ) -> Vec<StreamId> {
+    pub fn trim_one_by_one(&mut self, keep: Keep, references: References, limit: u64) -> Vec<StreamId> {
         let most = if limit > 0 { limit } else { u64::MAX };
         let excess = match keep {
             Keep::Newest(newest) => self.len.saturating_sub(newest).min(most),
@@ -499,7 +494,7 @@ impl Stream {
     /// Removes entries from the front until `keep` is satisfied; returns the number removed.
     ///
     /// With `approximate`, removes only whole nodes, and at most `limit` entries (0 means no limit).
-    pub(crate) fn trim(&mut self, keep: Keep, approximate: bool, limit: u64) -> u64 {
+    pub fn trim(&mut self, keep: Keep, approximate: bool, limit: u64) -> u64 {
         let mut gone = 0;
         loop {
             let next = self.nodes.get(1).map(|node| node.first);

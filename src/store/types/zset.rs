@@ -22,15 +22,15 @@ mod tree;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use range::{LexRange, ScoreRange};
+pub use range::{LexRange, ScoreRange};
 
 use super::index_range;
 use super::listpack::{Element, Listpack};
 use super::member::Member;
-use crate::store::hasher::hash;
-use crate::store::journal::{Journal, Name};
-use crate::store::table::{LookupStage, Table};
-use crate::text::number::parse_f64;
+use crate::hasher::hash;
+use crate::journal::{Journal, Name};
+use crate::table::{LookupStage, Table};
+use shoal_base::text::number::parse_f64;
 use small::Small;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -42,9 +42,9 @@ use tree::{Entry, ScoreTree, count_scores};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZSetLimits {
     /// `zset-max-listpack-entries`: members.
-    pub(crate) max_listpack_entries: usize,
+    pub max_listpack_entries: usize,
     /// `zset-max-listpack-value`: bytes of the longest member.
-    pub(crate) max_listpack_value: usize,
+    pub max_listpack_value: usize,
 }
 
 impl Default for ZSetLimits {
@@ -55,7 +55,7 @@ impl Default for ZSetLimits {
 
 /// The members that [`ZSet::add`] may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Touch {
+pub enum Touch {
     /// All members.
     #[default]
     Any,
@@ -81,11 +81,11 @@ pub enum Direction {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AddOptions {
     /// Which members may be changed.
-    pub(crate) touch: Touch,
+    pub touch: Touch,
     /// In which direction scores may change.
-    pub(crate) direction: Direction,
+    pub direction: Direction,
     /// Whether to add the score to an existing one (`INCR`).
-    pub(crate) increment: bool,
+    pub increment: bool,
 }
 
 /// The result of [`ZSet::add`].
@@ -105,7 +105,7 @@ pub enum Added {
 
 impl Added {
     /// The member's score after the operation, if the operation was carried out.
-    pub(crate) fn score(self) -> Option<f64> {
+    pub fn score(self) -> Option<f64> {
         match self {
             Added::New(score) | Added::Changed(score) | Added::Same(score) => Some(score),
             Added::Refused | Added::NotANumber => None,
@@ -155,13 +155,13 @@ impl std::fmt::Debug for ZSet {
 
 impl ZSet {
     /// An empty set.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         ZSet { form: Form::Small(Small::new()) }
     }
 
     /// Builds a small set of these members, none of whose scores is NaN; `None` if it would not be small or a
     /// member is repeated.
-    pub(crate) fn small_of(members: &[(f64, &[u8])], limits: ZSetLimits) -> Option<Self> {
+    pub fn small_of(members: &[(f64, &[u8])], limits: ZSetLimits) -> Option<Self> {
         if members.is_empty() || members.len() > limits.max_listpack_entries {
             return None;
         }
@@ -178,7 +178,7 @@ impl ZSet {
 
     /// Converts to the large encoding now if `count` members that are about to be added, the longest of
     /// `longest` bytes, would not fit into a listpack. Commands call this only for new sets.
-    pub(crate) fn expect_members(&mut self, count: usize, longest: usize, limits: ZSetLimits) {
+    pub fn expect_members(&mut self, count: usize, longest: usize, limits: ZSetLimits) {
         if count > limits.max_listpack_entries || longest > limits.max_listpack_value {
             self.enlarge();
         }
@@ -216,7 +216,7 @@ impl ZSet {
     }
 
     /// Whether the set has the small encoding.
-    pub(crate) fn is_small(&self) -> bool {
+    pub fn is_small(&self) -> bool {
         matches!(self.form, Form::Small(_))
     }
 
@@ -245,7 +245,7 @@ impl ZSet {
     }
 
     /// Number of members.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match &self.form {
             Form::Small(small) => small.len(),
             Form::Large(large) => large.order.len(),
@@ -253,18 +253,18 @@ impl ZSet {
     }
 
     /// Whether there are no members.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// [`ZSet::allocated_bytes`] without visiting the table and the tree.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         /// An entry of the tree, whose leaves are two thirds full.
         const BYTES_IN_TREE: usize = 24;
         let Form::Large(large) = &self.form else { return self.allocated_bytes() };
         size_of::<Large>()
             + large.member_bytes
-            + self.len() * (crate::store::table::BYTES_PER_MEMBER + BYTES_IN_TREE)
+            + self.len() * (crate::table::BYTES_PER_MEMBER + BYTES_IN_TREE)
     }
 
     /// Allocated bytes. The time is proportional to a hundredth of the number of members.
@@ -283,13 +283,7 @@ impl ZSet {
     // Single members.
 
     /// Sets the score of `member`, subject to `options`.
-    pub(crate) fn add(
-        &mut self,
-        member: &[u8],
-        score: f64,
-        options: AddOptions,
-        limits: ZSetLimits,
-    ) -> Added {
+    pub fn add(&mut self, member: &[u8], score: f64, options: AddOptions, limits: ZSetLimits) -> Added {
         if score.is_nan() {
             return Added::NotANumber;
         }
@@ -316,7 +310,7 @@ impl ZSet {
     }
 
     /// Removes `member` and returns its score.
-    pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
+    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.form {
             Form::Small(small) => {
                 let (place, score) = small.find(member)?;
@@ -334,7 +328,7 @@ impl ZSet {
     }
 
     /// The score of `member`.
-    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.form {
             Form::Small(small) => small.find(member).map(|(_, score)| score),
             Form::Large(large) => large.members.find(member).map(Member::head),
@@ -342,7 +336,7 @@ impl ZSet {
     }
 
     /// The rank and score of `member`; with `reverse`, the rank counts from the other end.
-    pub(crate) fn rank(&self, member: &[u8], reverse: bool) -> Option<(usize, f64)> {
+    pub fn rank(&self, member: &[u8], reverse: bool) -> Option<(usize, f64)> {
         let (rank, score) = match &self.form {
             Form::Small(small) => small.find(member).map(|(place, score)| (place.rank, score))?,
             Form::Large(large) => {
@@ -361,7 +355,7 @@ impl ZSet {
     // Ranges.
 
     /// The ranks of all members with scores in `range`.
-    pub(crate) fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
         let Range { start, end } = match &self.form {
             Form::Small(small) => small.score_ranks(range),
             Form::Large(large) => {
@@ -374,7 +368,7 @@ impl ZSet {
 
     /// The ranks of all members in `range`. As in Redis, the result is meaningful only if all scores are
     /// equal.
-    pub(crate) fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
+    pub fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
         match &self.form {
             Form::Small(_) => {
                 let mut text = itoa::Buffer::new();
@@ -400,14 +394,14 @@ impl ZSet {
 
     /// The ranks from `start` to `stop` as in ZRANGE: both inclusive, negative indexes count from the end.
     /// With `reverse`, the indexes refer to the reversed order.
-    pub(crate) fn index_ranks(&self, start: i64, stop: i64, reverse: bool) -> Range<usize> {
+    pub fn index_ranks(&self, start: i64, stop: i64, reverse: bool) -> Range<usize> {
         let (len, range) = (self.len(), index_range(self.len(), start, stop));
         if reverse { len - range.end..len - range.start } else { range }
     }
 
     /// Iterates over the members of a range of ranks, with `reverse` from last to first. Ranks past the end
     /// are ignored. The iterator knows its length, and `skip` costs nothing in the large encoding.
-    pub(crate) fn iter_ranks(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
+    pub fn iter_ranks(&self, ranks: Range<usize>, reverse: bool) -> Iter<'_> {
         let end = ranks.end.min(self.len());
         let start = ranks.start.min(end);
         let walk = match &self.form {
@@ -419,23 +413,23 @@ impl ZSet {
     }
 
     /// Iterates over all members in order.
-    pub(crate) fn iter(&self) -> Iter<'_> {
+    pub fn iter(&self) -> Iter<'_> {
         self.iter_ranks(0..usize::MAX, false)
     }
 
     /// Iterates over the members with scores in `range`.
-    pub(crate) fn range_by_score(&self, range: &ScoreRange, reverse: bool) -> Iter<'_> {
+    pub fn range_by_score(&self, range: &ScoreRange, reverse: bool) -> Iter<'_> {
         self.iter_ranks(self.score_ranks(range), reverse)
     }
 
     /// About the memory that a sorted set of these `members` takes, in bytes.
-    pub(crate) fn weight_of<'m>(members: impl Iterator<Item = Element<'m>>) -> usize {
+    pub fn weight_of<'m>(members: impl Iterator<Item = Element<'m>>) -> usize {
         const MEMBER_BYTES: usize = 64;
         members.map(|member| MEMBER_BYTES + member.text_len()).sum()
     }
 
     /// Removes the members of a range of ranks; returns the number removed. Ranks past the end are ignored.
-    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
+    pub fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
         match &mut self.form {
@@ -461,12 +455,7 @@ impl ZSet {
     }
 
     /// Visits the members that a pop of `count` would take, and returns their ranks.
-    pub(crate) fn visit_end(
-        &self,
-        highest: bool,
-        count: usize,
-        mut visit: impl FnMut(&[u8], f64),
-    ) -> Range<usize> {
+    pub fn visit_end(&self, highest: bool, count: usize, mut visit: impl FnMut(&[u8], f64)) -> Range<usize> {
         let len = self.len();
         let count = count.min(len);
         let ranks = if highest { len - count..len } else { 0..count };
@@ -480,13 +469,13 @@ impl ZSet {
     // Random members and scans.
 
     /// A uniformly random member.
-    pub(crate) fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, f64)> {
+    pub fn random(&self, rng: &mut fastrand::Rng) -> Option<(Element<'_>, f64)> {
         if self.is_empty() { None } else { self.get(rng.usize(..self.len())) }
     }
 
     /// Visits `count` random members, possibly with repetitions, until `visit` wants no more; none if the set
     /// is empty.
-    pub(crate) fn random_many(
+    pub fn random_many(
         &self,
         count: usize,
         rng: &mut fastrand::Rng,
@@ -508,12 +497,7 @@ impl ZSet {
     }
 
     /// Visits `count` distinct random members, or all if there are fewer, in the order of the set.
-    pub(crate) fn sample(
-        &self,
-        count: usize,
-        rng: &mut fastrand::Rng,
-        mut visit: impl FnMut(Element<'_>, f64),
-    ) {
+    pub fn sample(&self, count: usize, rng: &mut fastrand::Rng, mut visit: impl FnMut(Element<'_>, f64)) {
         let len = self.len();
         let mut needed = count.min(len);
         if let Form::Large(large) = &self.form
@@ -535,7 +519,7 @@ impl ZSet {
 
     /// Visits at least `count` members (all of a small set), starting at `cursor`; returns the next cursor,
     /// which is 0 at the end. A member that is present during the whole scan is visited exactly once.
-    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, f64)) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Element<'_>, f64)) -> u64 {
         match &self.form {
             Form::Small(_) => {
                 self.iter().for_each(|(member, score)| visit(member, score));
@@ -548,13 +532,13 @@ impl ZSet {
     }
 
     /// The journal of a large set.
-    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
+    pub fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Large(large) = &mut self.form else { return None };
         Some(&mut large.journal)
     }
 
-    /// The names in one segment of a large set: see [`Table::segment`](crate::store::table::Table::segment).
-    pub(crate) fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
+    /// The names in one segment of a large set: see [`Table::segment`](crate::table::Table::segment).
+    pub fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Large(large) = &self.form else { return None };
         large.members.keys_in(segment)
     }

@@ -120,7 +120,7 @@ const REACH: &[(&str, &[&str])] = &[
     // The system's clock may be wrong, so only the lines of the log and the times of files show it.
     ("SystemTime::now", &["state/time.rs", "node/log/", "local/holder.rs"]),
     ("std::process::exit", &["main.rs", "node/service.rs"]),
-    ("println!", &["main.rs"]),
+    ("println!", &["main.rs", "script/build.rs"]),
 ];
 
 /// Identifiers that exist only on some systems, or test for one.
@@ -164,6 +164,10 @@ fn layers_know_only_those_below() {
     for file in sources("src") {
         let module = file.module();
         let Some(layer) = module.first().map(String::as_str) else { continue };
+        // In a crate of its own, `crate::` names no layer, and the compiler enforces the rule.
+        if root().join("src").join(layer).join("Cargo.toml").exists() {
+            continue;
+        }
         for (line, known) in file.references() {
             if !may_know(layer, &known) && (&*file.name, &*known) != EXCEPTION {
                 wrong.push(format!("{}:{line}: {layer} must not know {known}", file.name));
@@ -199,7 +203,7 @@ fn the_world_is_reached_from_few_places() {
     let mut wrong = Vec::new();
     for file in sources("src") {
         for (word, places) in REACH {
-            let path = file.name.trim_start_matches("src/");
+            let path = file.name.trim_start_matches("src/").trim_start_matches("base/");
             let is_in = |places: &[&str]| places.iter().any(|place| path.starts_with(place));
             if is_in(places) || (places.contains(&"OUTER") && is_in(OUTER) && !is_in(PURE)) {
                 continue;
@@ -215,11 +219,11 @@ fn the_world_is_reached_from_few_places() {
 #[test]
 fn only_one_module_knows_the_system() {
     let mut wrong = Vec::new();
-    for file in sources("src").iter().filter(|file| !file.name.starts_with("src/os/")) {
+    for file in sources("src").iter().filter(|file| !file.name.starts_with("src/base/os/")) {
         let lines = file.code.iter().filter(|(_, text)| names_system(text));
         wrong.extend(lines.map(|(line, text)| format!("{}:{line}: {}", file.name, text.trim())));
     }
-    assert!(wrong.is_empty(), "move these to src/os:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "move these to src/base/os:\n{}", wrong.join("\n"));
 }
 
 fn names_system(line: &str) -> bool {
@@ -243,7 +247,10 @@ fn systems_are_found_however_they_are_named() {
 fn nothing_decides_by_the_name_of_a_command() {
     let mut wrong = Vec::new();
     for file in sources("src") {
-        if !KNOW_NAMES.iter().any(|place| file.name.trim_start_matches("src/").starts_with(place)) {
+        if !KNOW_NAMES
+            .iter()
+            .any(|place| file.name.trim_start_matches("src/").trim_start_matches("base/").starts_with(place))
+        {
             let lines = file.code.iter().filter(|(_, text)| compares_name(text));
             wrong.extend(lines.map(|(line, text)| format!("{}:{line}: {}", file.name, text.trim())));
         }
@@ -354,7 +361,7 @@ impl Source {
 
     /// The module path of the file within its crate; empty for `lib.rs`.
     fn module(&self) -> Vec<String> {
-        let path = self.name.trim_start_matches("src/").trim_end_matches(".rs");
+        let path = self.name.trim_start_matches("src/").trim_start_matches("base/").trim_end_matches(".rs");
         let path = path.trim_end_matches("/mod");
         if path == "lib" { Vec::new() } else { path.split('/').map(String::from).collect() }
     }

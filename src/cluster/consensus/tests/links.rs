@@ -1,8 +1,8 @@
 //! The group over real links, as in production.
 
 use super::*;
-use crate::cluster::link::{Identity, Limits, Link, Sender, VERSIONS};
-use crate::ordered::VecSet;
+use crate::link::{Identity, Limits, Link, Sender, VERSIONS};
+use shoal_base::ordered::VecSet;
 use std::net::SocketAddr;
 
 /// A transport over real links, as in production.
@@ -45,7 +45,7 @@ async fn listen(listener: tokio::net::TcpListener, me: Identity, node: Consensus
         links.spawn(async move {
             let link = Link::accept(stream, &me, Limits::default(), Duration::from_secs(5)).await;
             let Ok(link) = link else { return };
-            let answer = |sender: &Sender, frame: crate::cluster::link::Frame| {
+            let answer = |sender: &Sender, frame: crate::link::Frame| {
                 assert!(is_own_kind(frame.kind));
                 let (sender, node) = (sender.clone(), node.clone());
                 tokio::spawn(async move {

@@ -1,7 +1,7 @@
 //! Who belongs to the group and who votes.
 
 use super::*;
-use crate::ordered::VecSet;
+use shoal_base::ordered::VecSet;
 
 /// Makes a membership change; repeats it if the outcome is unknown or another change is in progress.
 async fn made<F: Future<Output = Result<(), ProposeError>>>(change: impl Fn() -> F) {

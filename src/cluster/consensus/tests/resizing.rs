@@ -1,8 +1,8 @@
 //! Clusters that grow and shrink between one and seven members, while their leaders choose the voters.
 
 use super::*;
-use crate::cluster::metadata::Member;
-use crate::ordered::{VecMap, VecSet};
+use crate::metadata::Member;
+use shoal_base::ordered::{VecMap, VecSet};
 use tokio::task::JoinSet;
 
 /// A cluster whose members do what their processes do for the group.

@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::metadata::tests::{admit, member};
+use crate::metadata::samples::{admit, member};
 
 /// A cluster whose members all ask for leases.
 struct Court {

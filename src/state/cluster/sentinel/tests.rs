@@ -3,7 +3,7 @@
 use super::recent::{LIFETIME_NS, MAX_ORIGINS};
 use super::*;
 use crate::cluster::metadata::Standing;
-use crate::cluster::metadata::tests::member;
+use crate::cluster::metadata::samples::member;
 
 fn three() -> Metadata {
     let mut map = Metadata::default();

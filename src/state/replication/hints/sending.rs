@@ -186,7 +186,7 @@ fn living_hint_holders(map: &Metadata) -> impl Iterator<Item = NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::metadata::tests::member;
+    use crate::cluster::metadata::samples::member;
     use crate::state::replication::{Head, Record, Replication, Role};
 
     #[test]

@@ -4,15 +4,15 @@
 //! encodes only that value, no faster than the parts are taken. A write to the value encodes the rest ahead, if there is room.
 
 use super::{Db, STEP_BYTES};
-use crate::memory::{self, For, aside};
-use crate::store::compression::Frame;
-use crate::store::entry::ValueRef;
-use crate::store::extra::{Extra, ExtraCounts};
-use crate::store::long::Long;
-use crate::store::rdb::file::{Access, Record, Style};
-use crate::store::value::Object;
+use crate::compression::Frame;
+use crate::entry::ValueRef;
+use crate::extra::{Extra, ExtraCounts};
+use crate::long::Long;
+use crate::rdb::file::{Access, Record, Style};
+use crate::value::Object;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use shoal_base::memory::{self, For, aside};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -25,7 +25,7 @@ const MAX_BACKLOG_OF_RECORD: usize = 4 << 20;
 type Place = dyn Fn(usize, &[u8]) -> u8 + Send + Sync;
 
 /// The pieces of a snapshot that wait to be written.
-pub(crate) struct Outbox {
+pub struct Outbox {
     pub(super) style: Style,
     /// Interprets the access bits of an entry of a database.
     pub(super) access: Box<dyn Fn(usize, u32) -> Access + Send + Sync>,
@@ -111,7 +111,7 @@ impl Piece {
 
 impl Outbox {
     /// An empty one, which keeps the number of bytes that wait in it in `backlog`.
-    pub(crate) fn new(
+    pub fn new(
         style: Style,
         access: impl Fn(usize, u32) -> Access + Send + Sync + 'static,
         place: impl Fn(usize, &[u8]) -> u8 + Send + Sync + 'static,
@@ -134,22 +134,22 @@ impl Outbox {
     }
 
     /// How many of the entries so far have each [`Extra`].
-    pub(crate) fn extras(&self) -> ExtraCounts {
+    pub fn extras(&self) -> ExtraCounts {
         self.extras.each_ref().map(|count| count.load(Relaxed) as u64)
     }
 
     /// Leaves out the entries that only hold a lock. A replica would take them for keys, as it lets none expire.
-    pub(crate) fn omit_placeholders(&self) {
+    pub fn omit_placeholders(&self) {
         self.omits_placeholders.store(true, Relaxed);
     }
 
     /// Leaves out the keys for which Redis needs a module.
-    pub(crate) fn omit_modules(&self) {
+    pub fn omit_modules(&self) {
         self.omits_modules.store(true, Relaxed);
     }
 
     /// Whether what has been taken ends within a record. Nothing but the next piece may follow it then.
-    pub(crate) fn is_within_record(&self) -> bool {
+    pub fn is_within_record(&self) -> bool {
         self.queue.lock().is_within_record
     }
 
@@ -163,17 +163,17 @@ impl Outbox {
     }
 
     /// About how many entries have yet to be encoded.
-    pub(crate) fn left(&self) -> usize {
+    pub fn left(&self) -> usize {
         self.left.load(Relaxed)
     }
 
     /// Whether all tables are complete, and everything has been taken.
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.tables.load(Acquire) == 0 && self.queue.lock().pieces.is_empty() && !self.is_closed()
     }
 
     /// Takes a step with the oldest piece, and appends the result to `out`; false if that is up to the walk.
-    pub(crate) fn take(&self, out: &mut Vec<u8>) -> bool {
+    pub fn take(&self, out: &mut Vec<u8>) -> bool {
         let Some(mut piece) = self.queue.lock().pieces.pop_front() else { return self.walk_orphan(out) };
         self.backlog.fetch_sub(piece.bytes(), Relaxed);
         let before = out.len();
@@ -237,7 +237,7 @@ impl Outbox {
     }
 
     /// Ends the snapshot. Tables forget it when they next notice.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let mut queue = self.queue.lock();
         self.give_up();
         self.backlog.store(0, Relaxed);
@@ -247,17 +247,17 @@ impl Outbox {
     }
 
     /// Lets the snapshot fail, as a write needs memory that is not there. Its thread has yet to [close](Outbox::close) it.
-    pub(crate) fn give_up(&self) {
+    pub fn give_up(&self) {
         self.is_closed.store(true, Release);
     }
 
     /// Whether the snapshot has ended, or has been given up.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.is_closed.load(Acquire)
     }
 
     /// Whether a write waits until parts are taken.
-    pub(crate) fn holds_up_write(&self) -> bool {
+    pub fn holds_up_write(&self) -> bool {
         self.queue.lock().holds_up_write
     }
 

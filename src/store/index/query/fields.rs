@@ -2,11 +2,11 @@
 
 use super::tokens::{Kind, Token};
 use super::{NOT_EMPTY, Parser, Part, error_at, joined};
-use crate::store::index::filter::{Filter, Limit};
-use crate::store::index::geo::Circle;
-use crate::store::index::schema::Options;
-use crate::store::index::terms::normalized;
-use crate::store::index::words::{shown, unsupported};
+use crate::index::filter::{Filter, Limit};
+use crate::index::geo::Circle;
+use crate::index::schema::Options;
+use crate::index::terms::normalized;
+use crate::index::words::{shown, unsupported};
 use std::collections::BTreeSet;
 
 impl Parser<'_> {

@@ -1,6 +1,6 @@
 //! Splits a query into tokens. Punctuation without a meaning only separates them, as it does in the texts that are searched.
 
-use crate::store::index::terms::is_letter;
+use crate::index::terms::is_letter;
 
 /// The punctuation that has a meaning.
 const SIGNS: &[u8] = b"(){}[]|:;-~*%\"";

@@ -2,10 +2,10 @@
 
 use super::tokens::{Kind, Token};
 use super::{Distance, Parser, Part, error_at};
-use crate::store::index::filter::Filter;
-use crate::store::index::schema;
-use crate::store::index::vector::Target;
-use crate::store::index::words::{keyword, number, shown, unsupported};
+use crate::index::filter::Filter;
+use crate::index::schema;
+use crate::index::vector::Target;
+use crate::index::words::{keyword, number, shown, unsupported};
 use std::sync::Arc;
 
 /// Settings by which Redis trades accuracy for speed. An exact search fulfils all their values.

@@ -1,18 +1,18 @@
 //! Keys of a file that are yet to be decoded, and their decoding.
 
 use super::{Access, Cause, FileError, KEY_FIELD_VERSION, Version, quoted, section};
-use crate::store::attachment::Attachment;
-use crate::store::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
-use crate::store::rdb::{self, NODE_PACK, Reader, Room, Value, kind, legacy, streams};
-use crate::store::types::Limits;
-use crate::store::types::listpack::Listpack;
-use crate::store::value::Object;
+use crate::attachment::Attachment;
+use crate::entry::{Entry, Extras, INLINE_MAX, Marks, Payload};
+use crate::rdb::{self, NODE_PACK, Reader, Room, Value, kind, legacy, streams};
+use crate::types::Limits;
+use crate::types::listpack::Listpack;
+use crate::value::Object;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Consecutive keys of a file.
-pub(crate) struct Batch {
+pub struct Batch {
     pub(super) version: Version,
     /// The offset of `bytes` in the file.
     pub(super) start: u64,
@@ -36,9 +36,9 @@ pub(super) struct Frame {
 
 /// A key that is yet to be decoded.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Encoded<'a> {
+pub struct Encoded<'a> {
     pub(super) version: Version,
-    pub(crate) expires_at: Option<i64>,
+    pub expires_at: Option<i64>,
     pub(super) access: Access,
     /// Shoal's own field; empty if there is none.
     pub(super) field: &'a [u8],
@@ -48,14 +48,14 @@ pub(crate) struct Encoded<'a> {
 }
 
 /// A key of a file. It may have expired.
-pub(crate) struct Key {
-    pub(crate) db: usize,
-    pub(crate) entry: Entry,
-    pub(crate) access: Access,
+pub struct Key {
+    pub db: usize,
+    pub entry: Entry,
+    pub access: Access,
     /// The partition that a region had put it into.
-    pub(crate) displaced: Option<u8>,
+    pub displaced: Option<u8>,
     /// Where it lies in the file.
-    pub(crate) offset: u64,
+    pub offset: u64,
 }
 
 /// The contents of Shoal's own field.
@@ -71,12 +71,12 @@ struct Own<'a> {
 
 impl Batch {
     /// Decodes the keys. Like Redis, it skips empty collections, which some of its versions have written.
-    pub(crate) fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
+    pub fn decode(&self, limits: &Limits) -> impl Iterator<Item = Result<Key, FileError>> {
         self.decode_within(limits, Room::unlimited)
     }
 
     /// [`Batch::decode`], which fails at a key that exceeds its `room`.
-    pub(crate) fn decode_within(
+    pub fn decode_within(
         &self,
         limits: &Limits,
         room: fn() -> Room,
@@ -90,7 +90,7 @@ impl Batch {
     }
 
     /// The keys as they are encoded, each with its database.
-    pub(crate) fn undecoded(&self) -> impl Iterator<Item = (usize, Encoded<'_>)> {
+    pub fn undecoded(&self) -> impl Iterator<Item = (usize, Encoded<'_>)> {
         self.frames.iter().map(|frame| (frame.db, frame.encoded(self.version, self.bytes_of(frame))))
     }
 
@@ -127,22 +127,22 @@ impl Frame {
 
 impl<'a> Encoded<'a> {
     /// Its name; `None` if that is invalid.
-    pub(crate) fn key(&self) -> Option<Cow<'a, [u8]>> {
+    pub fn key(&self) -> Option<Cow<'a, [u8]>> {
         Reader::new(self.bytes.get(1..)?).string()
     }
 
     /// The partition that a region had put it into.
-    pub(crate) fn displaced(&self) -> Option<u8> {
+    pub fn displaced(&self) -> Option<u8> {
         read_own(Reader::new(self.field))?.displaced
     }
 
     /// Its length in bytes.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.field.len() + self.bytes.len()
     }
 
     /// Whether it is a hash with fields that expire.
-    pub(crate) fn has_expiring_fields(&self) -> bool {
+    pub fn has_expiring_fields(&self) -> bool {
         rdb::has_expiring_fields(self.bytes)
     }
 

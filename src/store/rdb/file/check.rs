@@ -1,9 +1,9 @@
 //! What must hold for any bytes that are read as a file. The fuzz target and a property test both check it.
 
 use super::{Cause, FileError, FileReader, FileWriter, Item, Key, Record, Style, Version};
-use crate::store::digest::Digest;
-use crate::store::table::Keyed;
-use crate::store::types::Limits;
+use crate::digest::Digest;
+use crate::table::Keyed;
+use crate::types::Limits;
 use std::io::{BufRead, BufReader};
 
 /// Reads `data` as an RDB file.

@@ -9,14 +9,14 @@
 //! field = name | optional path | type | flags | place among the sortable ones | numbers that depend on the type | [separator]
 //! ```
 
-use crate::store::index::language::LANGUAGES;
-use crate::store::rdb::Reader;
-use crate::store::rdb::modules::{double, string, unsigned};
+use crate::index::language::LANGUAGES;
+use crate::rdb::Reader;
+use crate::rdb::modules::{double, string, unsigned};
 
 /// The name of the module type that holds them.
-pub(crate) const MODULE: &str = "ft_index0";
+pub const MODULE: &str = "ft_index0";
 /// What to say of a file that has them in another version.
-pub(crate) const UNREADABLE: &str = "its search indexes, if any, are left out, as only those of Redis 8.8 can be read. Their keys \
+pub const UNREADABLE: &str = "its search indexes, if any, are left out, as only those of Redis 8.8 can be read. Their keys \
     are not affected: create the indexes again, or import from the running server";
 /// Its id in version 26.
 pub(super) const ID: u64 = 0x7edf_e29d_d7b1_d01a;
@@ -44,12 +44,12 @@ const ELEMENTS: [&str; 6] = ["FLOAT32", "FLOAT64", "BFLOAT16", "FLOAT16", "INT8"
 const METRICS: [&str; 3] = ["L2", "IP", "COSINE"];
 
 /// An index of database 0.
-pub(crate) struct SavedIndex {
-    pub(crate) name: Vec<u8>,
+pub struct SavedIndex {
+    pub name: Vec<u8>,
     /// What follows the name in FT.CREATE. Options that Shoal lacks are only there to be named, so their operands may be wrong.
-    pub(crate) words: Vec<Vec<u8>>,
-    pub(crate) aliases: Vec<Vec<u8>>,
-    pub(crate) has_synonyms: bool,
+    pub words: Vec<Vec<u8>>,
+    pub aliases: Vec<Vec<u8>>,
+    pub has_synonyms: bool,
 }
 
 /// The indexes in the `data` that follows the [`ID`]; `None` if it has another layout.
@@ -141,7 +141,7 @@ fn split(words: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// An `option` of FT.CREATE that takes a count and so many `operands`.
-pub(crate) fn counted(option: &str, operands: Vec<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
+pub fn counted(option: &str, operands: Vec<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
     [option.into(), operands.len().to_string().into()].into_iter().chain(operands)
 }
 
@@ -171,7 +171,7 @@ fn text(reader: &mut Reader) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::index::schema::Schema;
+    use crate::index::schema::Schema;
 
     #[test]
     fn damaged_definitions_are_read_or_refused() {

@@ -3,7 +3,7 @@
 //! Invariant: no byte is taken from the stream before it is known to belong to the file.
 
 use super::{Cause, FileError, Version};
-use crate::store::rdb::{CRC64, INT8, INT16, INT32, LZF, Reader, kind};
+use crate::rdb::{CRC64, INT8, INT16, INT32, LZF, Reader, kind};
 use crc::{Digest, Table};
 use std::io::{BufRead, ErrorKind, Read};
 

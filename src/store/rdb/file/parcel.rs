@@ -10,21 +10,21 @@
 
 use super::batch::Encoded;
 use super::{Access, Cause, Version, record};
-use crate::store::entry::Entry;
-use crate::store::rdb::{Reader, Room};
-use crate::store::table::Keyed;
-use crate::store::types::Limits;
+use crate::entry::Entry;
+use crate::rdb::{Reader, Room};
+use crate::table::Keyed;
+use crate::types::Limits;
 use serde::{Deserialize, Serialize};
 
 /// What is sent. Tools and nodes of different versions meet, so kinds are only added, at the end.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Parcel<'a> {
+pub enum Parcel<'a> {
     Key(#[serde(borrow)] Encoded<'a>),
     Tombstone { until_ms: i64 },
 }
 
 /// What a parcel holds.
-pub(crate) enum Contents {
+pub enum Contents {
     Key(Entry, Access),
     /// When the tombstone ends, as Unix time in ms.
     Tombstone(i64),
@@ -34,7 +34,7 @@ pub(crate) enum Contents {
 
 impl Parcel<'_> {
     /// Appends it to `out`.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub fn write(&self, out: &mut Vec<u8>) {
         *out = postcard::to_extend(self, std::mem::take(out)).expect("memory takes all bytes");
         if let Parcel::Key(key) = self {
             out.extend_from_slice(key.bytes);
@@ -42,7 +42,7 @@ impl Parcel<'_> {
     }
 
     /// The parcel of `entry`.
-    pub(crate) fn of(entry: &Entry) -> Vec<u8> {
+    pub fn of(entry: &Entry) -> Vec<u8> {
         let (version, field, mut out) = (Version::REDIS_FIELDS, &record::own_field(entry, None), Vec::new());
         let (expires_at, access) = (entry.expires_at(), Access::default());
         Parcel::Key(Encoded { version, expires_at, access, field, bytes: &[] }).write(&mut out);
@@ -51,7 +51,7 @@ impl Parcel<'_> {
     }
 
     /// Decodes what [`Parcel::write`] has written.
-    pub(crate) fn open(bytes: &[u8], limits: &Limits, room: &Room) -> Result<Contents, Cause> {
+    pub fn open(bytes: &[u8], limits: &Limits, room: &Room) -> Result<Contents, Cause> {
         match postcard::take_from_bytes(bytes) {
             Ok((Parcel::Tombstone { until_ms }, [])) => Ok(Contents::Tombstone(until_ms)),
             Ok((Parcel::Key(mut key), rest)) => {

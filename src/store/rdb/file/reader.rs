@@ -4,11 +4,11 @@ use super::batch::{Batch, Frame, Key, no_memory};
 use super::indexes::{self, SavedIndex};
 use super::input::Input;
 use super::{Cause, FileError, KEY_FIELD, Unknown, Version, opcode, quoted, unknown};
-use crate::memory::{self, For};
-use crate::store::rdb::templates::Templates;
-use crate::store::rdb::{Reader, kind, modules};
-use crate::store::types::Limits;
-use crate::store::value::TYPE_NAMES;
+use crate::rdb::templates::Templates;
+use crate::rdb::{Reader, kind, modules};
+use crate::types::Limits;
+use crate::value::TYPE_NAMES;
+use shoal_base::memory::{self, For};
 use std::cell::RefCell;
 use std::io::BufRead;
 
@@ -16,7 +16,7 @@ use std::io::BufRead;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// A part of a file.
-pub(crate) enum Item {
+pub enum Item {
     /// A named field. Those that a reader does not know mean nothing.
     Aux {
         name: Vec<u8>,
@@ -36,7 +36,7 @@ pub(crate) enum Item {
 }
 
 /// Reads a file, and leaves in the stream what follows it.
-pub(crate) struct FileReader<R> {
+pub struct FileReader<R> {
     input: Input<R>,
     version: Version,
     /// The server and the version that the header names, if that is later than Shoal knows.
@@ -61,7 +61,7 @@ pub(crate) struct FileReader<R> {
 
 impl<R: BufRead> FileReader<R> {
     /// Reads the header.
-    pub(crate) fn open(stream: R) -> Result<FileReader<R>, FileError> {
+    pub fn open(stream: R) -> Result<FileReader<R>, FileError> {
         let mut input = Input::new(stream);
         let (version, later) =
             version_of(&input.array()?).ok_or(FileError { offset: 0, cause: Cause::NotRdb })?;
@@ -84,40 +84,40 @@ impl<R: BufRead> FileReader<R> {
     }
 
     /// Says whether it `verifies` the checksum.
-    pub(crate) fn verifying(self, verifies: bool) -> FileReader<R> {
+    pub fn verifying(self, verifies: bool) -> FileReader<R> {
         FileReader { verifies, ..self }
     }
 
     /// Says whether it `skips` the values that Shoal cannot hold. They are errors otherwise.
-    pub(crate) fn skipping_unknown(self, skips: bool) -> FileReader<R> {
+    pub fn skipping_unknown(self, skips: bool) -> FileReader<R> {
         FileReader { skips_unknown: skips, ..self }
     }
 
     /// Has values of more than `bytes` decoded as they are read, from the next item on.
-    pub(crate) fn decode_beyond(&mut self, bytes: usize, limits: Limits) {
+    pub fn decode_beyond(&mut self, bytes: usize, limits: Limits) {
         self.max_batched_bytes = bytes;
         self.limits = Some(limits);
     }
 
     /// [`FileReader::next`], which fails at a value that the free memory cannot hold in its encoded form, with so many `copies`.
-    pub(crate) fn next_that_fits(&mut self, copies: usize) -> Result<Option<Item>, FileError> {
+    pub fn next_that_fits(&mut self, copies: usize) -> Result<Option<Item>, FileError> {
         // The batch doubles as it grows, and its old buffer is there meanwhile.
         self.max_batched_bytes = (memory::room(For::Work) / (3 + copies)).max(BATCH_BYTES);
         self.next()
     }
 
     /// The next item if it is a named field. This reads no key, which may be large.
-    pub(crate) fn next_field(&mut self) -> Result<Option<Item>, FileError> {
+    pub fn next_field(&mut self) -> Result<Option<Item>, FileError> {
         if self.input.peek()? == opcode::AUX { self.item() } else { Ok(None) }
     }
 
     /// The number of bytes read so far.
-    pub(crate) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.input.offset()
     }
 
     /// The next item; `None` at the end of the file, once the checksum has proved right.
-    pub(crate) fn next(&mut self) -> Result<Option<Item>, FileError> {
+    pub fn next(&mut self) -> Result<Option<Item>, FileError> {
         while self.waiting.is_none() && !self.is_done {
             if self.long.is_some() && !self.frames.is_empty() {
                 break;

@@ -1,22 +1,22 @@
 //! Encodes a key for a file: all at once, or in steps if its value is large.
 
 use super::{Access, KEY_FIELD, KEY_FIELD_VERSION, Version, opcode, section};
-use crate::store::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
-use crate::store::rdb::write::LongString;
-use crate::store::rdb::{self, NODE_PACK, Writer, kind, modules, streams};
-use crate::store::table::Keyed;
-use crate::store::types::listpack::{Listpack, Spliced};
-use crate::store::value::Object;
+use crate::entry::{EMBSTR_MAX, Entry, Marks, ValueRef};
+use crate::rdb::write::LongString;
+use crate::rdb::{self, NODE_PACK, Writer, kind, modules, streams};
+use crate::table::Keyed;
+use crate::types::listpack::{Listpack, Spliced};
+use crate::value::Object;
 
 /// How the keys of a file are encoded.
 #[derive(Clone, Copy)]
-pub(crate) struct Style {
-    pub(crate) version: Version,
-    pub(crate) compress: bool,
+pub struct Style {
+    pub version: Version,
+    pub compress: bool,
 }
 
 /// How far a key has been encoded. It must not change until that is complete.
-pub(crate) struct Record {
+pub struct Record {
     style: Style,
     /// The type in which the value is written.
     kind: u8,
@@ -60,7 +60,7 @@ impl Record {
     }
 
     /// A record of `value` as DUMP writes it, and the type that has to precede it.
-    pub(in crate::store::rdb) fn of_dump(value: ValueRef<'_>) -> (Record, u8) {
+    pub(in crate::rdb) fn of_dump(value: ValueRef<'_>) -> (Record, u8) {
         let style = Style { version: Version::VALKEY_FIELDS, compress: true };
         let kind = match value {
             ValueRef::Object(Object::Stream(stream)) => streams::version_for(stream),
@@ -70,7 +70,7 @@ impl Record {
     }
 
     /// A record of `value` as [`rdb::take_value`] reads it. Writes its type.
-    pub(crate) fn of_effect(value: ValueRef<'_>, out: &mut Vec<u8>) -> Record {
+    pub fn of_effect(value: ValueRef<'_>, out: &mut Vec<u8>) -> Record {
         let (mut record, kind) = Record::of_dump(value);
         record.style.compress = false;
         out.push(kind);
@@ -112,7 +112,7 @@ impl Record {
 
     /// Goes on with `value` until `out` has about `size` bytes, or as many have been compressed; returns whether it is
     /// complete.
-    pub(crate) fn write(&mut self, value: ValueRef<'_>, size: usize, out: &mut Vec<u8>) -> bool {
+    pub fn write(&mut self, value: ValueRef<'_>, size: usize, out: &mut Vec<u8>) -> bool {
         let writer = &mut Writer::new(out, self.style.compress);
         loop {
             let is_complete = match value {
@@ -290,7 +290,7 @@ pub(super) fn write_whole(key: Option<&[u8]>, value: ValueRef<'_>, version: Vers
 }
 
 /// A payload for RESTORE that has what [`Version::COMMON`] can hold of `value`.
-pub(crate) fn common_dump(value: ValueRef<'_>) -> Vec<u8> {
+pub fn common_dump(value: ValueRef<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     write_whole(None, value, Version::COMMON, &mut out);
     out.extend(rdb::VERSION.to_le_bytes());

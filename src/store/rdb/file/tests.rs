@@ -1,18 +1,18 @@
 use super::check::{read_keys, summary, write_keys};
 use super::*;
-use crate::store::attachment::{Attachment, Lock, OwnedTags};
-use crate::store::entry::{Entry, Extras, Mark, Payload, ValueRef};
-use crate::store::rdb::{self, kind};
-use crate::store::table::Keyed;
-use crate::store::types::Limits;
-use crate::store::types::hash::Hash;
-use crate::store::types::json::Json;
-use crate::store::types::list::{End, List};
-use crate::store::types::listpack::Listpack;
-use crate::store::types::set::Set;
-use crate::store::types::stream::{Group, Producers, Stream, StreamId};
-use crate::store::types::zset::{AddOptions, ZSet};
-use crate::store::value::Object;
+use crate::attachment::{Attachment, Lock, OwnedTags};
+use crate::entry::{Entry, Extras, Mark, Payload, ValueRef};
+use crate::rdb::{self, kind};
+use crate::table::Keyed;
+use crate::types::Limits;
+use crate::types::hash::Hash;
+use crate::types::json::Json;
+use crate::types::list::{End, List};
+use crate::types::listpack::Listpack;
+use crate::types::set::Set;
+use crate::types::stream::{Group, Producers, Stream, StreamId};
+use crate::types::zset::{AddOptions, ZSet};
+use crate::value::Object;
 
 const STYLE: Style = Style { version: Version::REDIS_FIELDS, compress: true };
 

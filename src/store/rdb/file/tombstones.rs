@@ -4,16 +4,16 @@
 //! A file may have any number of these fields, anywhere between its keys. A key beats a tombstone, whichever comes first.
 
 use super::opcode;
-use crate::store::rdb::Writer;
+use crate::rdb::Writer;
 
 /// The name of the fields. The value is the version, then a list of [`Saved`] tombstones in postcard's encoding. Only in
 /// the second version does each end with a partition, as a number of 16 bits.
-pub(crate) const FIELD: &[u8] = b"shoal-tombstones";
+pub const FIELD: &[u8] = b"shoal-tombstones";
 const VERSION: u8 = 1;
 const DISPLACED_VERSION: u8 = 2;
 
 /// The database of a tombstone, its key, its end as Unix time in ms, and the partition that a region has put it into.
-pub(crate) type Saved<'a> = (usize, &'a [u8], i64, Option<u8>);
+pub type Saved<'a> = (usize, &'a [u8], i64, Option<u8>);
 
 /// Appends a field with one tombstone to `out`.
 pub(crate) fn write((db, key, until_ms, displaced): Saved, out: &mut Vec<u8>) {
@@ -31,7 +31,7 @@ pub(crate) fn write((db, key, until_ms, displaced): Saved, out: &mut Vec<u8>) {
 }
 
 /// The tombstones in the value of a field.
-pub(crate) fn read(value: &[u8]) -> Result<Vec<Saved<'_>>, &'static str> {
+pub fn read(value: &[u8]) -> Result<Vec<Saved<'_>>, &'static str> {
     let all = match value.split_first() {
         Some((&VERSION, encoded)) => postcard::from_bytes::<Vec<(usize, &[u8], i64)>>(encoded)
             .ok()

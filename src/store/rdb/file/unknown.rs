@@ -1,22 +1,22 @@
 //! Values that Redis holds and Shoal cannot: those of most modules, and arrays.
 
 use super::quoted;
-use crate::store::rdb::{Reader, VALKEY_VERSION, is_of_module, kind};
-use crate::store::value::TYPE_NAMES;
+use crate::rdb::{Reader, VALKEY_VERSION, is_of_module, kind};
+use crate::value::TYPE_NAMES;
 use std::fmt;
 
 /// What an error about such a value ends with.
-pub(crate) const SKIP_ADVICE: &str = "`skip-unknown-types yes` leaves such keys out";
+pub const SKIP_ADVICE: &str = "`skip-unknown-types yes` leaves such keys out";
 /// The name of the type of arrays. Those of modules have nine letters.
 pub(super) const ARRAY: &str = "array";
 
 /// A key with such a value.
 #[derive(Debug)]
-pub(crate) struct Unknown {
-    pub(crate) db: usize,
-    pub(crate) key: Vec<u8>,
+pub struct Unknown {
+    pub db: usize,
+    pub key: Vec<u8>,
     /// The name of its type, which is printable.
-    pub(crate) kind: String,
+    pub kind: String,
 }
 
 impl fmt::Display for Unknown {
@@ -33,7 +33,7 @@ impl fmt::Display for Unknown {
 }
 
 /// The name of the type of the value that DUMP has given as `payload`, if Shoal cannot hold it.
-pub(crate) fn unknown_type(payload: &[u8]) -> Option<String> {
+pub fn unknown_type(payload: &[u8]) -> Option<String> {
     let (body, [low, high, ..]) = payload.split_last_chunk::<10>()?;
     let mut reader = Reader::new(body);
     match reader.byte()? {

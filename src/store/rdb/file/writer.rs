@@ -1,12 +1,12 @@
 //! Writes a file to a stream.
 
 use super::{Version, opcode};
-use crate::store::rdb::{CRC64, Writer};
+use crate::rdb::{CRC64, Writer};
 use crc::{Digest, Table};
 use std::io::{self, Write};
 
 /// Writes a file. The stream should be buffered.
-pub(crate) struct FileWriter<W> {
+pub struct FileWriter<W> {
     out: W,
     /// The checksum of what has been written, if the file gets one.
     digest: Option<Digest<'static, u64, Table<16>>>,
@@ -14,7 +14,7 @@ pub(crate) struct FileWriter<W> {
 
 impl<W: Write> FileWriter<W> {
     /// Writes the header.
-    pub(crate) fn begin(out: W, version: Version, checksum: bool) -> io::Result<FileWriter<W>> {
+    pub fn begin(out: W, version: Version, checksum: bool) -> io::Result<FileWriter<W>> {
         let mut writer = FileWriter { out, digest: checksum.then(|| CRC64.digest()) };
         let Version(number) = version;
         let header =
@@ -24,7 +24,7 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes a named field.
-    pub(crate) fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+    pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.item(opcode::AUX, |writer| {
             writer.string(name);
             writer.string(value);
@@ -32,22 +32,22 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes the source of a function library.
-    pub(crate) fn library(&mut self, source: &[u8]) -> io::Result<()> {
+    pub fn library(&mut self, source: &[u8]) -> io::Result<()> {
         self.item(opcode::LIBRARY, |writer| writer.string(source))
     }
 
     /// Writes [records](super::Record) of keys, after the [number of their database](super::select).
-    pub(crate) fn keys(&mut self, records: &[u8]) -> io::Result<()> {
+    pub fn keys(&mut self, records: &[u8]) -> io::Result<()> {
         self.write(records)
     }
 
     /// The stream.
-    pub(crate) fn stream(&mut self) -> &mut W {
+    pub fn stream(&mut self) -> &mut W {
         &mut self.out
     }
 
     /// Writes the end of the file, flushes the stream and returns it.
-    pub(crate) fn finish(mut self) -> io::Result<W> {
+    pub fn finish(mut self) -> io::Result<W> {
         self.write(&[opcode::END])?;
         self.out.write_all(&self.digest.map_or(0, |digest| digest.finalize()).to_le_bytes())?;
         self.out.flush()?;

@@ -1,11 +1,11 @@
 //! What must hold for any bytes that are read as a document or a filter. The fuzz target and a property test both check it.
 
 use super::{BLOOM, JSON};
-use crate::store::entry::ValueRef;
-use crate::store::rdb::{self, Leniency, Reader, Value};
-use crate::store::types::Limits;
-use crate::store::types::bloom::{Bloom, Header};
-use crate::store::value::{Object, Stored};
+use crate::entry::ValueRef;
+use crate::rdb::{self, Leniency, Reader, Value};
+use crate::types::Limits;
+use crate::types::bloom::{Bloom, Header};
+use crate::value::{Object, Stored};
 
 /// Larger filters would only slow the search down.
 const MAX_BYTES: usize = 1 << 20;

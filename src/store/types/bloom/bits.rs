@@ -5,9 +5,9 @@
 //!
 //! Invariant: each filter counts in full against `maxmemory`, whatever it shares, and a frozen one does not count.
 
-use crate::memory::{Aside, Unallocated, taken};
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 use parking_lot::Mutex;
+use shoal_base::memory::{Aside, Unallocated, taken};
 use std::ops::Range;
 use std::sync::Arc;
 

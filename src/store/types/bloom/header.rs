@@ -10,11 +10,11 @@
 use super::bits::Bits;
 use super::link::Shape;
 use super::{MAX_BYTES, MAX_ERROR_RATE, MAX_LINKS, option};
-use crate::store::rdb::Reader;
+use crate::rdb::Reader;
 
 /// It may come from a client or a file, so only [`Header::is_valid`] says that it describes a filter.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Header {
+pub struct Header {
     pub(crate) items: u64,
     pub(crate) options: u32,
     pub(crate) expansion: u32,
@@ -23,7 +23,7 @@ pub(crate) struct Header {
 
 impl Header {
     /// That of an empty filter.
-    pub(crate) fn new(capacity: u64, error_rate: f64, expansion: u32, is_fixed: bool) -> Header {
+    pub fn new(capacity: u64, error_rate: f64, expansion: u32, is_fixed: bool) -> Header {
         // Each link has half the rate of the one before, so that all together stay within the filter's.
         let (fixed, share) = if is_fixed || expansion == 0 { (option::FIXED, 1.0) } else { (0, 0.5) };
         let links = vec![Shape::new(capacity, error_rate.min(MAX_ERROR_RATE) * share, false)];
@@ -31,7 +31,7 @@ impl Header {
     }
 
     /// Whether its bits are beyond the limit. A link without an error rate has no size at all.
-    pub(crate) fn is_too_large(&self) -> bool {
+    pub fn is_too_large(&self) -> bool {
         self.links
             .iter()
             .filter(|link| link.error_rate > 0.0)
@@ -39,7 +39,7 @@ impl Header {
             > MAX_BYTES
     }
 
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         (1..=MAX_LINKS).contains(&self.links.len())
             && self.options & !option::ALL == 0
             && self.links.iter().all(Shape::is_valid)
@@ -48,11 +48,11 @@ impl Header {
     }
 
     /// The memory that the bits of a valid one take.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         self.links.iter().map(|link| Bits::weight(link.bytes as usize)).sum()
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = self.items.to_le_bytes().to_vec();
         out.extend(
             [self.links.len() as u32, self.options, self.expansion].map(u32::to_le_bytes).as_flattened(),
@@ -67,7 +67,7 @@ impl Header {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Header> {
+    pub fn decode(bytes: &[u8]) -> Option<Header> {
         let mut reader = Reader::new(bytes);
         let items = u64::from_le_bytes(reader.array()?);
         let [count, options, expansion] =

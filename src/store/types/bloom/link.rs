@@ -2,8 +2,8 @@
 
 use super::MAX_BYTES;
 use super::bits::Bits;
-use crate::store::murmur::{murmur32, murmur64};
-use crate::store::prefetch::prefetch;
+use crate::murmur::{murmur32, murmur64};
+use crate::prefetch::prefetch;
 use smallvec::SmallVec;
 
 // With more digits, some filters would have other dimensions than in Redis.
@@ -33,15 +33,15 @@ impl Hashes {
 
 /// All of a link but its bits.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Shape {
-    pub(crate) bytes: u64,
-    pub(crate) bits: u64,
+pub struct Shape {
+    pub bytes: u64,
+    pub bits: u64,
     /// How many items have been added to it.
-    pub(crate) items: u64,
-    pub(crate) error_rate: f64,
+    pub items: u64,
+    pub error_rate: f64,
     pub(crate) bits_per_item: f64,
-    pub(crate) hashes: u32,
-    pub(crate) capacity: u64,
+    pub hashes: u32,
+    pub capacity: u64,
     /// Old filters use two to this power of bits; 0 in others.
     pub(crate) power: u8,
 }
@@ -89,8 +89,8 @@ fn hashes_for(bits_per_item: f64) -> u32 {
 }
 
 #[derive(Clone, PartialEq)]
-pub(crate) struct Link {
-    pub(crate) shape: Shape,
+pub struct Link {
+    pub shape: Shape,
     /// Invariant: as many bytes as the shape says.
     pub(crate) bits: Bits,
 }

@@ -7,7 +7,7 @@
 use super::bits::{Bits, CHUNK_BYTES, pieces};
 use super::link::Hashes;
 use super::{Bloom, Header, MAX_LINKS};
-use crate::store::journal::{Journal, Name};
+use crate::journal::{Journal, Name};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ fn parse(name: &[u8]) -> Option<(usize, usize, impl Iterator<Item = Range<usize>
 }
 
 /// What a filter was like before a command.
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     link_count: usize,
     /// The items of the last link.
     items: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Checkpoint {
 }
 
 impl Bloom {
-    pub(crate) fn journal(&mut self) -> &mut Journal {
+    pub fn journal(&mut self) -> &mut Journal {
         &mut self.journal
     }
 
@@ -68,7 +68,7 @@ impl Bloom {
     }
 
     /// The name of the `nth` chunk, unless that has never been written; `None` beyond the last.
-    pub(crate) fn names_in(&self, nth: usize) -> Option<Vec<Name>> {
+    pub fn names_in(&self, nth: usize) -> Option<Vec<Name>> {
         let (link, nth) = self.find_chunk(nth)?;
         let bits = &self.links[link].bits;
         let name = bits.is_written(nth).then(|| self.name(link, bits.chunk(nth).len(), [nth * CHUNK_BYTES]));
@@ -76,14 +76,14 @@ impl Bloom {
     }
 
     /// The bytes for a `name` that this filter has given.
-    pub(crate) fn named(&self, name: &[u8]) -> Option<Vec<u8>> {
+    pub fn named(&self, name: &[u8]) -> Option<Vec<u8>> {
         let ((link, _, runs), mut bytes) = (parse(name)?, Vec::new());
         runs.for_each(|run| self.links[link].bits.read(run, &mut bytes));
         Some(bytes)
     }
 
     /// Saves what adding these `items` may change.
-    pub(crate) fn before_adding<'a>(&self, items: impl Iterator<Item = &'a [u8]>) -> Checkpoint {
+    pub fn before_adding<'a>(&self, items: impl Iterator<Item = &'a [u8]>) -> Checkpoint {
         let last = self.last();
         // Many items would save the same bytes again and again.
         if items.size_hint().0 * last.shape.hashes as usize * size_of::<(usize, u8)>() > last.bits.len() {
@@ -94,7 +94,7 @@ impl Bloom {
     }
 
     /// Saves what [`Bloom::write`] may change.
-    pub(crate) fn before_writing(&self, offset: u64, len: usize) -> Checkpoint {
+    pub fn before_writing(&self, offset: u64, len: usize) -> Checkpoint {
         Checkpoint { run: self.read(offset, len).map(|bytes| (offset, bytes)), ..self.counts() }
     }
 
@@ -128,11 +128,11 @@ impl Bloom {
 
 /// The bits of a filter that a replica is being sent, by link.
 #[derive(Default)]
-pub(crate) struct LooseBits(BTreeMap<usize, Bits>);
+pub struct LooseBits(BTreeMap<usize, Bits>);
 
 impl LooseBits {
     /// Stores what [`Bloom::named`] has given; `None` if that makes no sense.
-    pub(crate) fn set(&mut self, name: &[u8], mut bytes: &[u8]) -> Option<()> {
+    pub fn set(&mut self, name: &[u8], mut bytes: &[u8]) -> Option<()> {
         let (link, len, runs) = parse(name).filter(|(link, ..)| *link < MAX_LINKS)?;
         let bits = self.0.entry(link).or_insert_with(|| Bits::new(len));
         for run in runs {
@@ -143,7 +143,7 @@ impl LooseBits {
     }
 
     /// The filter that has these bits; `None` if they do not fit its `header`.
-    pub(crate) fn finish(mut self, header: &Header) -> Option<Bloom> {
+    pub fn finish(mut self, header: &Header) -> Option<Bloom> {
         let filter =
             Bloom::assemble(header, |link, len| self.0.remove(&link).unwrap_or_else(|| Bits::new(len)))?;
         filter.links.iter().all(|link| link.bits.len() as u64 == link.shape.bytes).then_some(filter)

@@ -3,7 +3,7 @@
 use shoal_protocol::resp::format_human_double;
 
 use super::*;
-use crate::text::number::format_fixed;
+use shoal_base::text::number::format_fixed;
 
 const PALERMO: (f64, f64) = (13.361389, 38.115556);
 const CATANIA: (f64, f64) = (15.087269, 37.502669);

@@ -10,9 +10,9 @@
 //!
 //! Invariant: the pointer owns a block of exactly `total` bytes with this layout.
 
-use crate::store::defrag::Mover;
-use crate::store::prefetch::prefetch;
-use crate::store::table::Keyed;
+use crate::defrag::Mover;
+use crate::prefetch::prefetch;
+use crate::table::Keyed;
 use std::ptr::{self, NonNull};
 use std::slice;
 

@@ -12,10 +12,10 @@
 //! and `expiring` counts these fields; `bytes` is the total size of the fields' blocks.
 
 use super::field::Field;
-use crate::store::defrag::{Mover, Position};
-use crate::store::hasher::hash;
-use crate::store::journal::Journal;
-use crate::store::table::Table;
+use crate::defrag::{Mover, Position};
+use crate::hasher::hash;
+use crate::journal::Journal;
+use crate::table::Table;
 use std::collections::BTreeSet;
 
 /// Memory per pair in `due`, in bytes, as measured on sets filled in random order.
@@ -40,7 +40,7 @@ impl Fields {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.bytes + self.table.len() * crate::store::table::BYTES_PER_MEMBER + self.due.len() * BYTES_PER_DUE
+        self.bytes + self.table.len() * crate::table::BYTES_PER_MEMBER + self.due.len() * BYTES_PER_DUE
     }
 
     pub(super) fn allocated_bytes(&self) -> usize {

@@ -58,9 +58,9 @@ fn becomes_a_table_where_redis_does() {
 
 #[test]
 fn a_few_fields_with_a_long_text_stay_packed_and_are_dumped_as_a_table() {
-    use crate::store::entry::ValueRef;
-    use crate::store::rdb;
-    use crate::store::value::Object;
+    use crate::entry::ValueRef;
+    use crate::rdb;
+    use crate::value::Object;
     let mut hash = numbered(7, DEFAULT);
     assert!(hash.set(b"context", &[b'v'; 500], DEFAULT));
     assert!(hash.packed().is_some() && hash.as_listpack().is_none());

@@ -8,7 +8,7 @@ use super::node::{Item, View};
 use super::packed::{self, Contents, HEADER, MAX_BYTES, MAX_STRING, Packed};
 use super::tree::{Body, Tree};
 use super::{Form, Json, Kind, Node, Number};
-use crate::store::hasher::hash;
+use crate::hasher::hash;
 use arrayvec::ArrayVec;
 use std::ops::Range;
 use std::sync::Arc;
@@ -299,22 +299,22 @@ impl Json {
     }
 
     /// An empty array or object.
-    pub(crate) fn empty(kind: Kind) -> Json {
+    pub fn empty(kind: Kind) -> Json {
         Json::build(0, |builder| {
             let open = builder.open(kind);
             builder.close(open)
         })
     }
 
-    pub(crate) fn boolean(value: bool) -> Json {
+    pub fn boolean(value: bool) -> Json {
         Node::of_block(&[if value { packed::TRUE } else { packed::FALSE }]).to_json()
     }
 
-    pub(crate) fn number(number: Number) -> Json {
+    pub fn number(number: Number) -> Json {
         Json::build(0, |builder| builder.number(number))
     }
 
-    pub(crate) fn string(string: &str) -> Json {
+    pub fn string(string: &str) -> Json {
         Json::build(string.len(), |builder| builder.string(string.as_bytes()))
     }
 

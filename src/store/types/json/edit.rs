@@ -6,13 +6,13 @@ use super::build::{Builder, Open};
 use super::node::{Item, View};
 use super::tree::{Body, Tree};
 use super::{Form, Json, Kind, Node};
-use crate::ordered::ColdSort;
+use shoal_base::ordered::ColdSort;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// A document with changes at some places. A *place* is the positions of the items that lead from the root to a value.
-pub(crate) struct Draft {
+pub struct Draft {
     value: Json,
     /// Drafts of the items of `value`, by position.
     changed: BTreeMap<usize, Draft>,
@@ -21,12 +21,12 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn new(value: Json) -> Draft {
+    pub fn new(value: Json) -> Draft {
         Draft { value, changed: BTreeMap::new(), entered: 0 }
     }
 
     /// The value at `place` with all changes so far. None of these may have moved or removed it.
-    pub(crate) fn at(&mut self, place: &[usize]) -> &mut Json {
+    pub fn at(&mut self, place: &[usize]) -> &mut Json {
         let mut draft = self;
         for &position in place {
             // A draft within a block is a copy, so those of many blocks would take several times the document's memory.
@@ -47,7 +47,7 @@ impl Draft {
         &mut draft.value
     }
 
-    pub(crate) fn finish(mut self) -> Json {
+    pub fn finish(mut self) -> Json {
         self.settle();
         self.value
     }
@@ -85,26 +85,26 @@ impl<'a> Splice<'a> {
 
 impl Node<'_> {
     /// This array with `values` before the element at `position`.
-    pub(crate) fn with_elements(self, position: usize, values: &[Json]) -> Json {
+    pub fn with_elements(self, position: usize, values: &[Json]) -> Json {
         self.spliced(&Vec::from_iter(
             values.iter().map(|value| Splice::put(position..position, None, value.root())),
         ))
     }
 
     /// This array with only the elements in `range`.
-    pub(crate) fn trimmed(self, range: Range<usize>) -> Json {
+    pub fn trimmed(self, range: Range<usize>) -> Json {
         self.spliced(&Vec::from_iter(
             [0..range.start, range.end..self.len()].into_iter().filter_map(Splice::cut),
         ))
     }
 
     /// This object with a further member, whose `name` it must not have yet.
-    pub(crate) fn with_member(self, name: Node, value: Node) -> Json {
+    pub fn with_member(self, name: Node, value: Node) -> Json {
         self.spliced(&[Splice::put(self.len()..self.len(), Some(name), value)])
     }
 
     /// This array or object without the items at distinct `positions`. Members are removed in the given order.
-    pub(crate) fn without(self, positions: impl IntoIterator<Item = usize>) -> Json {
+    pub fn without(self, positions: impl IntoIterator<Item = usize>) -> Json {
         if self.kind() == Kind::Object {
             let mut members = Members::of(self);
             positions.into_iter().for_each(|position| members.remove(position));
@@ -116,7 +116,7 @@ impl Node<'_> {
     }
 
     /// This string with `more` at its end.
-    pub(crate) fn with_suffix(self, more: &str) -> Json {
+    pub fn with_suffix(self, more: &str) -> Json {
         match self.0 {
             View::Packed(packed) => {
                 let string = [packed.string().unwrap_or_default(), more.as_bytes()].concat();
@@ -127,7 +127,7 @@ impl Node<'_> {
     }
 
     /// This value after a merge `patch` of RFC 7396.
-    pub(crate) fn merged(self, patch: Node) -> Json {
+    pub fn merged(self, patch: Node) -> Json {
         if patch.kind() != Kind::Object {
             return patch.to_json();
         }

@@ -3,13 +3,13 @@
 use super::packed::{self, Contents, Packed};
 use super::tree::{Body, Tree};
 use super::{Form, Json, Number};
-use crate::store::hasher::hash;
+use crate::hasher::hash;
 use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Null,
     Boolean,
     Integer,
@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 
 /// A value within a document.
 #[derive(Clone, Copy)]
-pub(crate) struct Node<'a>(pub(super) View<'a>);
+pub struct Node<'a>(pub(super) View<'a>);
 
 #[derive(Clone, Copy)]
 pub(super) enum View<'a> {
@@ -32,10 +32,10 @@ pub(super) enum View<'a> {
 
 /// An element of an array, or a member of an object.
 #[derive(Clone, Copy)]
-pub(crate) struct Item<'a> {
+pub struct Item<'a> {
     /// The string that names a member.
-    pub(crate) name: Option<Node<'a>>,
-    pub(crate) value: Node<'a>,
+    pub name: Option<Node<'a>>,
+    pub value: Node<'a>,
 }
 
 impl<'a> Node<'a> {
@@ -57,7 +57,7 @@ impl<'a> Node<'a> {
     }
 
     /// A copy, which shares the parts of a large value.
-    pub(crate) fn to_json(self) -> Json {
+    pub fn to_json(self) -> Json {
         Json(match self.0 {
             View::Packed(Packed { tag, body }) => Form::Packed([&[tag], body].concat().into()),
             View::Tree(tree) => Form::Tree(tree.clone()),
@@ -65,7 +65,7 @@ impl<'a> Node<'a> {
     }
 
     #[inline]
-    pub(crate) fn kind(self) -> Kind {
+    pub fn kind(self) -> Kind {
         match self.0 {
             View::Packed(packed) => packed.kind(),
             View::Tree(tree) => tree.kind,
@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
 
     /// The number of elements, members, or bytes of a string; 0 for other values.
     #[inline]
-    pub(crate) fn len(self) -> usize {
+    pub fn len(self) -> usize {
         match self.0 {
             View::Packed(packed) => packed.len(),
             View::Tree(tree) => tree.len,
@@ -89,7 +89,7 @@ impl<'a> Node<'a> {
 
     /// The length of the compact text.
     #[inline]
-    pub(crate) fn text_len(self) -> usize {
+    pub fn text_len(self) -> usize {
         match self.0 {
             View::Packed(packed) => packed.text_len(),
             View::Tree(tree) => tree.text_len,
@@ -97,7 +97,7 @@ impl<'a> Node<'a> {
     }
 
     /// The bytes of memory that the value takes.
-    pub(crate) fn weight(self) -> usize {
+    pub fn weight(self) -> usize {
         match self.0 {
             View::Packed(packed) => 1 + packed.body.len(),
             View::Tree(tree) => tree.weight(),
@@ -105,7 +105,7 @@ impl<'a> Node<'a> {
     }
 
     /// How deeply arrays and objects are nested; 0 for other values. Visits the whole value.
-    pub(crate) fn depth(self) -> usize {
+    pub fn depth(self) -> usize {
         let mut deepest = 0;
         for item in self.items() {
             deepest = deepest.max(item.value.depth());
@@ -113,7 +113,7 @@ impl<'a> Node<'a> {
         deepest + usize::from(self.is_container())
     }
 
-    pub(crate) fn as_bool(self) -> Option<bool> {
+    pub fn as_bool(self) -> Option<bool> {
         match self.0 {
             View::Packed(Packed { tag: packed::TRUE, .. }) => Some(true),
             View::Packed(Packed { tag: packed::FALSE, .. }) => Some(false),
@@ -122,7 +122,7 @@ impl<'a> Node<'a> {
     }
 
     #[inline]
-    pub(crate) fn as_number(self) -> Option<Number> {
+    pub fn as_number(self) -> Option<Number> {
         match self.0 {
             View::Packed(packed) => packed.number(),
             View::Tree(_) => None,
@@ -131,13 +131,13 @@ impl<'a> Node<'a> {
 
     /// The value of an integer or a float.
     #[inline]
-    pub(crate) fn as_f64(self) -> Option<f64> {
+    pub fn as_f64(self) -> Option<f64> {
         self.as_number().map(Number::to_f64)
     }
 
     /// The UTF-8 of a string. One that is longer than a block is copied.
     #[inline]
-    pub(crate) fn as_bytes(self) -> Option<Cow<'a, [u8]>> {
+    pub fn as_bytes(self) -> Option<Cow<'a, [u8]>> {
         match self.0 {
             View::Packed(packed) => packed.string().map(Cow::Borrowed),
             View::Tree(tree) => (tree.kind == Kind::String).then(|| tree.joined().into()),
@@ -145,7 +145,7 @@ impl<'a> Node<'a> {
     }
 
     /// A string. One that is longer than a block is copied.
-    pub(crate) fn as_str(self) -> Option<Cow<'a, str>> {
+    pub fn as_str(self) -> Option<Cow<'a, str>> {
         match self.as_bytes()? {
             Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
             Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
@@ -163,19 +163,19 @@ impl<'a> Node<'a> {
     }
 
     /// The elements of an array; none for other values.
-    pub(crate) fn elements(self) -> impl ExactSizeIterator<Item = Node<'a>> + Clone {
+    pub fn elements(self) -> impl ExactSizeIterator<Item = Node<'a>> + Clone {
         self.items_from(if self.kind() == Kind::Array { 0 } else { usize::MAX }).map(|item| item.value)
     }
 
     /// The elements of an array or the members of an object; none for other values.
     #[inline]
-    pub(crate) fn items(self) -> Items<'a> {
+    pub fn items(self) -> Items<'a> {
         self.items_from(0)
     }
 
     /// The [items](Self::items) from position `first` on.
     #[inline]
-    pub(crate) fn items_from(self, first: usize) -> Items<'a> {
+    pub fn items_from(self, first: usize) -> Items<'a> {
         let left = if self.is_container() { self.len().saturating_sub(first) } else { 0 };
         let mut items =
             Items { block: Contents::default(), tree: None, left, has_names: self.kind() == Kind::Object };
@@ -188,12 +188,12 @@ impl<'a> Node<'a> {
     }
 
     /// The element or member at `position`.
-    pub(crate) fn item(self, position: usize) -> Option<Item<'a>> {
+    pub fn item(self, position: usize) -> Option<Item<'a>> {
         self.items_from(position).next()
     }
 
     /// The position and the value of the member of an object that has this `name`.
-    pub(crate) fn member(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
+    pub fn member(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
         let named = |(position, item): (usize, Item<'a>)| {
             (item.name?.len() == name.len() && item.name_bytes() == name).then_some((position, item.value))
         };
@@ -207,7 +207,7 @@ impl<'a> Node<'a> {
     }
 
     /// Whether both have the same type and contents. The order of members does not matter.
-    pub(crate) fn equals(self, other: Node) -> bool {
+    pub fn equals(self, other: Node) -> bool {
         if self.kind() != other.kind() || self.len() != other.len() {
             return false;
         }
@@ -226,7 +226,7 @@ impl<'a> Node<'a> {
 impl<'a> Item<'a> {
     /// The name of a member; empty for an element.
     #[inline]
-    pub(crate) fn name_bytes(self) -> Cow<'a, [u8]> {
+    pub fn name_bytes(self) -> Cow<'a, [u8]> {
         self.name.and_then(Node::as_bytes).unwrap_or_default()
     }
 
@@ -237,7 +237,7 @@ impl<'a> Item<'a> {
 
 /// The elements of an array or the members of an object.
 #[derive(Clone)]
-pub(crate) struct Items<'a> {
+pub struct Items<'a> {
     block: Contents<'a>,
     /// Where further blocks come from. Each is looked up from the root, which spares a stack.
     tree: Option<&'a Tree>,

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 /// A number. `1` and `1.0` differ.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Number {
+pub enum Number {
     Int(i64),
     /// Invariant: above `i64::MAX`.
     Big(u64),
@@ -22,7 +22,7 @@ impl From<u64> for Number {
 
 impl Number {
     #[inline]
-    pub(crate) fn to_f64(self) -> f64 {
+    pub fn to_f64(self) -> f64 {
         match self {
             Number::Int(int) => int as f64,
             Number::Big(big) => big as f64,
@@ -76,7 +76,7 @@ fn spell_float(float: impl zmij::Float + Into<f64>, mut emit: impl FnMut(&str)) 
 
 /// A format of floats in Redis's arrays of numbers.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Precision {
+pub enum Precision {
     Bf16,
     F16,
     F32,

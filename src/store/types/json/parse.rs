@@ -15,7 +15,7 @@ const LONE_SURROGATE: &str = "lone leading surrogate in hex escape";
 
 impl Json {
     /// About the most memory that it takes to parse `text`.
-    pub(crate) fn parsing_bytes(text: &[u8]) -> usize {
+    pub fn parsing_bytes(text: &[u8]) -> usize {
         let count = |byte| memchr::memchr_iter(byte, text).count();
         let (members, items) = (count(b':'), count(b',') + count(b'[') + count(b'{'));
         // A string with escapes is copied first, and an object is made a second time if it repeats a name.
@@ -31,7 +31,7 @@ impl Json {
     }
 
     /// Parses the argument of a command. With a `precision`, the numbers with which an array begins become such floats.
-    pub(crate) fn parse_argument(text: &str, precision: Option<Precision>) -> Result<Json, JsonError> {
+    pub fn parse_argument(text: &str, precision: Option<Precision>) -> Result<Json, JsonError> {
         parse(text, MAX_DEPTH, precision)
     }
 }

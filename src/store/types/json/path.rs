@@ -5,11 +5,12 @@ mod filter;
 mod select;
 mod syntax;
 
-pub(crate) use budget::{Budget, Forecast, VISIT_NS};
+pub(crate) use budget::VISIT_NS;
+pub use budget::{Budget, Forecast};
 
 use super::{Json, Node};
-use crate::ordered::CollectTree;
 use filter::Filter;
+use shoal_base::ordered::CollectTree;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +24,7 @@ const SHORT_BYTES: usize = 1 << 10;
 
 /// A parsed path.
 #[derive(Clone, Debug)]
-pub(crate) struct Path {
+pub struct Path {
     steps: Vec<Segment>,
     is_legacy: bool,
     /// Its [`passes`]; none if it is static.
@@ -47,7 +48,7 @@ enum Segment {
 
 /// Why a path cannot be used.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PathError {
+pub enum PathError {
     /// A legacy path's position counts the `$.` that it leaves out.
     Syntax {
         position: usize,
@@ -65,7 +66,7 @@ pub(crate) enum PathError {
 
 impl PathError {
     /// The reply for [`PathError::TooCostly`].
-    pub(crate) const TOO_COSTLY: &str = "ERR the path visits the values of the document too many times";
+    pub const TOO_COSTLY: &str = "ERR the path visits the values of the document too many times";
 }
 
 impl fmt::Display for PathError {
@@ -115,14 +116,14 @@ fn are_static(steps: &[Segment]) -> bool {
 
 impl Path {
     /// About the most memory that a byte of a path takes when it is parsed, without regular expressions.
-    pub(crate) const BYTES_PER_BYTE: usize = 64;
+    pub const BYTES_PER_BYTE: usize = 64;
 
     /// Parses the only path of a read.
-    pub(crate) fn parse(text: &[u8]) -> Result<Path, PathError> {
+    pub fn parse(text: &[u8]) -> Result<Path, PathError> {
         Path::parse_within(text, &mut Budget::of_read())
     }
 
-    pub(crate) fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Path, PathError> {
+    pub fn parse_within(text: &[u8], budget: &mut Budget) -> Result<Path, PathError> {
         if text.len() > MAX_BYTES {
             return Err(PathError::TooLong);
         } else if text.len() > SHORT_BYTES {
@@ -138,33 +139,33 @@ impl Path {
     }
 
     /// Whether `text` is a legacy path, valid or not.
-    pub(crate) fn is_legacy_text(text: &[u8]) -> bool {
+    pub fn is_legacy_text(text: &[u8]) -> bool {
         !matches!(text, b"$" | [b'$', b'.' | b'[', ..])
     }
 
     /// False if the path with this `text` is surely [static](Path::is_static), or invalid.
-    pub(crate) fn may_search(text: &[u8]) -> bool {
+    pub fn may_search(text: &[u8]) -> bool {
         text.iter().any(|byte| b"*?,:".contains(byte)) || text.windows(2).any(|pair| pair == b"..")
     }
 
     /// Whether the path has the older syntax, without `$`. Commands then reply with a single result.
-    pub(crate) fn is_legacy(&self) -> bool {
+    pub fn is_legacy(&self) -> bool {
         self.is_legacy
     }
 
     /// Whether each step is one name or one index, so that there is at most one match.
-    pub(crate) fn is_static(&self) -> bool {
+    pub fn is_static(&self) -> bool {
         are_static(&self.steps)
     }
 
     /// The path of the parent and the last name, if the path ends with one.
-    pub(crate) fn split_name(mut self) -> Option<(Path, String)> {
+    pub fn split_name(mut self) -> Option<(Path, String)> {
         let Segment::Names(mut names) = self.steps.pop()? else { return None };
         Some((self, names.pop()?))
     }
 
     /// The matches, in order.
-    pub(crate) fn select<'a>(
+    pub fn select<'a>(
         &self,
         document: &'a Json,
         budget: &mut Budget,
@@ -175,7 +176,7 @@ impl Path {
     }
 
     /// Visits the matches in order, each with its place (see [`Draft`](super::Draft)), while `visit` returns true.
-    pub(crate) fn visit<'a>(
+    pub fn visit<'a>(
         &self,
         document: &'a Json,
         budget: &mut Budget,

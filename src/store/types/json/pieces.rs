@@ -27,7 +27,7 @@ mod kind {
 
 /// The primary's side.
 #[derive(Default)]
-pub(crate) struct PieceWriter {
+pub struct PieceWriter {
     /// The numbers of nodes, by their addresses. The weak reference keeps an address from being used again.
     numbers: HashMap<usize, (u64, Weak<Tree>)>,
     last_number: u64,
@@ -37,17 +37,17 @@ pub(crate) struct PieceWriter {
 
 impl PieceWriter {
     /// Has the following pieces complete this version of the document.
-    pub(crate) fn aim_at(&mut self, document: &Json) {
+    pub fn aim_at(&mut self, document: &Json) {
         self.root = self.number(document.0.clone());
     }
 
     /// The number of the piece that stands for that version.
-    pub(crate) fn root(&self) -> u64 {
+    pub fn root(&self) -> u64 {
         self.root
     }
 
     /// The next piece, and its number.
-    pub(crate) fn next(&mut self) -> Option<(u64, Vec<u8>)> {
+    pub fn next(&mut self) -> Option<(u64, Vec<u8>)> {
         let (number, form) = self.unsent.pop()?;
         let (kind, rest) = match &form {
             Form::Packed(block) => (kind::VALUE, Node::of_block(block).text()),
@@ -87,7 +87,7 @@ impl PieceWriter {
 
 /// The replica's side.
 #[derive(Default)]
-pub(crate) struct Pieces(HashMap<u64, Piece>);
+pub struct Pieces(HashMap<u64, Piece>);
 
 enum Piece {
     Value(Json),
@@ -98,7 +98,7 @@ enum Piece {
 
 impl Pieces {
     /// Adds a piece; `None` if it makes no sense.
-    pub(crate) fn add(&mut self, number: u64, piece: &[u8]) -> Option<()> {
+    pub fn add(&mut self, number: u64, piece: &[u8]) -> Option<()> {
         let (&kind, rest) = piece.split_first()?;
         let mut numbers = rest.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let piece = match kind {
@@ -117,7 +117,7 @@ impl Pieces {
     }
 
     /// The document for which the piece `root` stands; `None` if pieces are missing or do not fit.
-    pub(crate) fn finish(self, root: u64) -> Option<Json> {
+    pub fn finish(self, root: u64) -> Option<Json> {
         self.value(root, 0)
     }
 

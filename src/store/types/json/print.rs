@@ -133,21 +133,21 @@ fn write_items(container: Packed, floats: Floats, out: &mut Vec<u8>) {
 
 impl Json {
     /// Appends the exact compact text.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub fn write(&self, out: &mut Vec<u8>) {
         self.root().write_compact(Floats::Exact, out);
     }
 }
 
 impl Node<'_> {
     /// The exact compact text.
-    pub(crate) fn text(self) -> Vec<u8> {
+    pub fn text(self) -> Vec<u8> {
         let mut text = Vec::with_capacity(self.text_len());
         self.write_compact(Floats::Exact, &mut text);
         text
     }
 
     /// Appends the compact text for a reply.
-    pub(crate) fn write(self, out: &mut Vec<u8>) {
+    pub fn write(self, out: &mut Vec<u8>) {
         self.write_compact(Floats::Shown, out);
     }
 
@@ -163,7 +163,7 @@ impl Node<'_> {
 }
 
 /// Gives the exact compact text of a document in pieces, and lets go of the parts that it has written.
-pub(crate) struct TextWriter {
+pub struct TextWriter {
     /// What is left to write, the last first.
     tasks: Vec<Task>,
     floats: Floats,
@@ -176,12 +176,12 @@ enum Task {
 }
 
 impl TextWriter {
-    pub(crate) fn new(document: Json) -> TextWriter {
+    pub fn new(document: Json) -> TextWriter {
         TextWriter { tasks: vec![Task::Value(document)], floats: Floats::Exact }
     }
 
     /// Appends the next `bytes` of the text, and less than 64 KB more. Returns whether the text is complete.
-    pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
+    pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
         let end = out.len().saturating_add(bytes);
         while let Some(task) = self.tasks.pop_if(|_| out.len() < end) {
             match task {
@@ -224,18 +224,18 @@ impl TextWriter {
 
 /// The white space of a text, as `JSON.GET` takes it.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) struct Style<'a> {
+pub struct Style<'a> {
     /// Before an item, once for each level.
-    pub(crate) indent: &'a [u8],
+    pub indent: &'a [u8],
     /// At the end of a line.
-    pub(crate) newline: &'a [u8],
+    pub newline: &'a [u8],
     /// After a colon.
-    pub(crate) space: &'a [u8],
+    pub space: &'a [u8],
 }
 
 impl Style<'_> {
     /// The length of the exact text of `value`, which is within `depth` others.
-    pub(crate) fn text_len(&self, value: Node, depth: usize) -> usize {
+    pub fn text_len(&self, value: Node, depth: usize) -> usize {
         let white = if *self == Style::default() { 0 } else { self.white_len(value, depth) };
         white.saturating_add(value.text_len())
     }
@@ -249,14 +249,14 @@ impl Style<'_> {
     }
 
     /// The length of the white space around the `count` items of an array or object.
-    pub(crate) fn own_white_len(&self, kind: Kind, count: usize, depth: usize) -> usize {
+    pub fn own_white_len(&self, kind: Kind, count: usize, depth: usize) -> usize {
         let line = self.newline.len() + depth * self.indent.len();
         let each = line + self.indent.len() + if kind == Kind::Object { self.space.len() } else { 0 };
         if count == 0 { 0 } else { each.saturating_mul(count).saturating_add(line) }
     }
 
     /// Appends the text of `value`, which is within `depth` others.
-    pub(crate) fn write(&self, value: Node, depth: usize, out: &mut Vec<u8>) {
+    pub fn write(&self, value: Node, depth: usize, out: &mut Vec<u8>) {
         if *self == Style::default() || !value.is_container() {
             return value.write(out);
         } else if self.write_narrow(value, depth, out) {
@@ -275,7 +275,7 @@ impl Style<'_> {
     }
 
     /// Appends an array or object of `items`: names, if any, and what `write` turns into values.
-    pub(crate) fn write_items<'n, T>(
+    pub fn write_items<'n, T>(
         &self,
         kind: Kind,
         items: impl Iterator<Item = (Option<Node<'n>>, T)>,

@@ -9,7 +9,7 @@ use super::names::{BYTES_PER_NAME, Names};
 use super::node::Item;
 use super::packed::{self, MAX_STRING, Packed};
 use super::{Form, Json, Kind, Node};
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 use std::sync::Arc;
 
 /// The maximum number of parts of a branch. A change counts a reference to each, on every level.

@@ -7,9 +7,9 @@
 //! Invariant: no listpack is empty; `len` and `bytes` are the sums over all listpacks.
 
 use super::{End, ListLimits, pop, push, remove};
-use crate::store::defrag::Mover;
-use crate::store::journal::Stamp;
-use crate::store::types::listpack::{Listpack, Needle};
+use crate::defrag::Mover;
+use crate::journal::Stamp;
+use crate::types::listpack::{Listpack, Needle};
 use std::collections::VecDeque;
 
 /// Approximate minimum overhead of an element in a listpack, in bytes.

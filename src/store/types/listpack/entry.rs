@@ -3,7 +3,7 @@
 //! All knowledge of encoding bytes is in this file; the listpack itself only deals with where entries begin
 //! and end. This file knows nothing of listpacks, headers and counts.
 
-use crate::text::number::parse_i64;
+use shoal_base::text::number::parse_i64;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
@@ -18,7 +18,7 @@ pub enum Element<'a> {
 
 impl<'a> Element<'a> {
     /// The text of the element. An integer is formatted into `buffer`.
-    pub(crate) fn as_bytes(self, buffer: &'a mut itoa::Buffer) -> &'a [u8] {
+    pub fn as_bytes(self, buffer: &'a mut itoa::Buffer) -> &'a [u8] {
         match self {
             Element::Str(text) => text,
             Element::Int(number) => buffer.format(number).as_bytes(),
@@ -26,17 +26,17 @@ impl<'a> Element<'a> {
     }
 
     /// Appends the text of the element to `out`.
-    pub(crate) fn append_to(self, out: &mut Vec<u8>) {
+    pub fn append_to(self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.as_bytes(&mut itoa::Buffer::new()));
     }
 
     /// The text of the element, owned.
-    pub(crate) fn to_vec(self) -> Vec<u8> {
+    pub fn to_vec(self) -> Vec<u8> {
         self.as_bytes(&mut itoa::Buffer::new()).to_vec()
     }
 
     /// Length of the text in bytes.
-    pub(crate) fn text_len(self) -> usize {
+    pub fn text_len(self) -> usize {
         match self {
             Element::Str(text) => text.len(),
             Element::Int(number) => {
@@ -48,7 +48,7 @@ impl<'a> Element<'a> {
 
     /// The element as an integer, if its text is the canonical form of one.
     #[inline]
-    pub(crate) fn int(self) -> Option<i64> {
+    pub fn int(self) -> Option<i64> {
         match self {
             Element::Str(text) => parse_i64(text),
             Element::Int(number) => Some(number),
@@ -64,7 +64,7 @@ impl<'a> Element<'a> {
     }
 
     /// Compares the texts of two elements.
-    pub(crate) fn cmp_text(self, other: Element<'_>) -> Ordering {
+    pub fn cmp_text(self, other: Element<'_>) -> Ordering {
         let (mut ours, mut theirs) = (itoa::Buffer::new(), itoa::Buffer::new());
         self.as_bytes(&mut ours).cmp(other.as_bytes(&mut theirs))
     }

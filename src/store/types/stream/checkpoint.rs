@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 /// What is needed to undo one command.
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     len: u64,
     last_id: StreamId,
     max_deleted_id: StreamId,
@@ -97,27 +97,27 @@ impl Recording {
 
 impl Stream {
     /// The group `name`, for a command that changes it.
-    pub(crate) fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
+    pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         let group = self.groups.get_mut(name)?;
         self.recording.enter_group(name, group);
         Some(group)
     }
 
     /// Adds a group under a `name` that is free.
-    pub(crate) fn create_group(&mut self, name: &[u8], group: Group) {
+    pub fn create_group(&mut self, name: &[u8], group: Group) {
         self.groups.insert(name.into(), group);
         self.recording.save(|saved| saved.groups.push((name.into(), SavedGroup::Created)));
     }
 
     /// Removes the group `name`; false if there is none.
-    pub(crate) fn destroy_group(&mut self, name: &[u8]) -> bool {
+    pub fn destroy_group(&mut self, name: &[u8]) -> bool {
         let Some((name, group)) = self.groups.remove_entry(name) else { return false };
         self.recording.save(|saved| saved.groups.push((name, SavedGroup::Destroyed(Box::new(group)))));
         true
     }
 
     /// Remembers and counts the message `name` of an idempotent producer, which has become the entry `id`.
-    pub(crate) fn remember_message(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
+    pub fn remember_message(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
         let producers = self.producers.get_or_insert_default();
         producers.added = producers.added.wrapping_add(1);
         let change = producers.insert(producer, name, id);
@@ -125,14 +125,14 @@ impl Stream {
     }
 
     /// Forgets the messages of all idempotent producers.
-    pub(crate) fn forget_messages(&mut self) {
+    pub fn forget_messages(&mut self) {
         if let Some(change) = self.producers.as_mut().map(|producers| producers.clear()) {
             self.recording.save(|saved| saved.messages.push(change));
         }
     }
 
     /// Records all changes until the result is dropped, or the next checkpoint begins.
-    pub(crate) fn checkpoint(&self) -> Checkpoint {
+    pub fn checkpoint(&self) -> Checkpoint {
         let saved = Arc::default();
         *self.recording.0.lock() = Arc::downgrade(&saved);
         Checkpoint {
@@ -146,7 +146,7 @@ impl Stream {
     }
 
     /// Keeps further changes out of the latest checkpoint.
-    pub(crate) fn stop_recording(&self) {
+    pub fn stop_recording(&self) {
         *self.recording.0.lock() = Weak::new();
     }
 

@@ -6,10 +6,10 @@
 
 use super::StreamId;
 use super::checkpoint::Recording;
-use crate::store::defrag::Mover;
-use crate::store::journal::Journal;
-use crate::store::prefetch::{prefetch, prefetch_lines};
-use crate::store::table::LookupStage;
+use crate::defrag::Mover;
+use crate::journal::Journal;
+use crate::prefetch::{prefetch, prefetch_lines};
+use crate::table::LookupStage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::ops::Bound;
@@ -19,34 +19,34 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     /// The consumer that received the entry; `None` if it has given the entry back.
-    pub(crate) consumer: Option<Arc<[u8]>>,
+    pub consumer: Option<Arc<[u8]>>,
     /// Time of the last delivery, as Unix time in ms. Without a consumer it is far below 0, and ascends in the order
     /// in which the entries were given back.
-    pub(crate) delivered_ms: i64,
+    pub delivered_ms: i64,
     /// Number of deliveries.
-    pub(crate) deliveries: u64,
+    pub deliveries: u64,
 }
 
 impl Pending {
     /// The time of the last delivery as clients and dumps have it: 0 without a consumer.
-    pub(crate) fn shown_ms(&self) -> i64 {
+    pub fn shown_ms(&self) -> i64 {
         if self.consumer.is_some() { self.delivered_ms } else { 0 }
     }
 }
 
 /// A consumer of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Consumer {
+pub struct Consumer {
     /// Time of the consumer's last request, as Unix time in ms.
-    pub(crate) seen_ms: i64,
+    pub seen_ms: i64,
     /// Time of the last delivery to the consumer, as Unix time in ms; -1 for never.
-    pub(crate) active_ms: i64,
+    pub active_ms: i64,
     pending: usize,
 }
 
 impl Consumer {
     /// Number of entries this consumer has not acknowledged.
-    pub(crate) fn pending_len(&self) -> usize {
+    pub fn pending_len(&self) -> usize {
         self.pending
     }
 }
@@ -55,9 +55,9 @@ impl Consumer {
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The id of the last entry delivered to any consumer.
-    pub(crate) last_id: StreamId,
+    pub last_id: StreamId,
     /// Number of entries delivered up to `last_id`, if known.
-    pub(crate) entries_read: Option<u64>,
+    pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     /// The pending entries of each consumer, for groups in which these have been asked for.
@@ -70,7 +70,7 @@ pub struct Group {
 
 /// Pending entries that belong to no group yet.
 #[derive(Default)]
-pub(crate) struct LoosePending {
+pub struct LoosePending {
     entries: BTreeMap<StreamId, Pending>,
     /// How many of them each consumer has.
     counts: BTreeMap<Arc<[u8]>, usize>,
@@ -78,13 +78,7 @@ pub(crate) struct LoosePending {
 
 impl LoosePending {
     /// Adds an entry that is not pending yet.
-    pub(crate) fn insert(
-        &mut self,
-        id: StreamId,
-        consumer: Option<&[u8]>,
-        delivered_ms: i64,
-        deliveries: u64,
-    ) {
+    pub fn insert(&mut self, id: StreamId, consumer: Option<&[u8]>, delivered_ms: i64, deliveries: u64) {
         let known = |name| self.counts.get_key_value(name).map(|(name, _)| Arc::clone(name));
         let consumer = consumer.map(|name| known(name).unwrap_or_else(|| name.into()));
         if let Some(name) = &consumer {
@@ -93,7 +87,7 @@ impl LoosePending {
         self.entries.insert(id, Pending { consumer, delivered_ms, deliveries });
     }
 
-    pub(crate) fn remove(&mut self, id: StreamId) {
+    pub fn remove(&mut self, id: StreamId) {
         let consumer = self.entries.remove(&id).and_then(|pending| pending.consumer);
         if let Some(count) = consumer.and_then(|name| self.counts.get_mut(&name)) {
             *count -= 1;
@@ -109,21 +103,17 @@ pub(super) enum GroupChange {
 
 impl Group {
     /// A group that starts after `last_id`.
-    pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
+    pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
         Group { last_id, entries_read, ..Group::default() }
     }
 
     /// The entries that are not acknowledged, ordered by id.
-    pub(crate) fn pending(&self) -> &BTreeMap<StreamId, Pending> {
+    pub fn pending(&self) -> &BTreeMap<StreamId, Pending> {
         &self.pending
     }
 
     /// The ids of the entries that the consumer `name` has not acknowledged, from `start` on.
-    pub(crate) fn pending_of(
-        &self,
-        name: &[u8],
-        start: StreamId,
-    ) -> impl Iterator<Item = &StreamId> + use<'_> {
+    pub fn pending_of(&self, name: &[u8], start: StreamId) -> impl Iterator<Item = &StreamId> + use<'_> {
         let has_any = self.consumers.get(name).is_some_and(|consumer| consumer.pending > 0);
         let ids = has_any.then(|| &self.by_consumer()[name]);
         ids.into_iter().flat_map(move |ids| ids.range(start..))
@@ -167,7 +157,7 @@ impl Group {
     }
 
     /// Number of pending entries without a consumer.
-    pub(crate) fn released_len(&self) -> usize {
+    pub fn released_len(&self) -> usize {
         self.pending.len() - self.consumers.values().map(|consumer| consumer.pending).sum::<usize>()
     }
 
@@ -192,7 +182,7 @@ impl Group {
     }
 
     /// Gives a copy [without pending entries](Group::without_pending) those of its original.
-    pub(crate) fn set_pending(&mut self, LoosePending { entries, counts }: LoosePending) {
+    pub fn set_pending(&mut self, LoosePending { entries, counts }: LoosePending) {
         self.pending = entries;
         self.by_consumer = OnceLock::new();
         self.by_time = OnceLock::new();
@@ -202,7 +192,7 @@ impl Group {
     }
 
     /// The journal of the pending entries.
-    pub(crate) fn journal(&mut self) -> &mut Journal {
+    pub fn journal(&mut self) -> &mut Journal {
         &mut self.journal
     }
 
@@ -226,12 +216,12 @@ impl Group {
     }
 
     /// The consumers by name.
-    pub(crate) fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
+    pub fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
         &self.consumers
     }
 
     /// The consumer `name`, marked as seen at `now_ms`. Creates it if necessary and returns whether it did.
-    pub(crate) fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
+    pub fn consumer(&mut self, name: &[u8], now_ms: i64) -> (&mut Consumer, bool) {
         self.save_consumer(name);
         let new = !self.consumers.contains_key(name);
         if new {
@@ -245,7 +235,7 @@ impl Group {
 
     /// Records that `id` was delivered to `consumer`, which must exist, and removes it from its previous
     /// consumer.
-    pub(crate) fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: i64, deliveries: u64) {
+    pub fn deliver(&mut self, id: StreamId, consumer: &[u8], delivered_ms: i64, deliveries: u64) {
         // Most entries are new, which is known without a search.
         if self.pending.last_key_value().is_some_and(|(last, _)| id <= *last) {
             self.forget(id);
@@ -261,7 +251,7 @@ impl Group {
 
     /// Makes `id` pending without a consumer: whoever asks for idle entries may have it at once. It comes
     /// after those given back before, so that an entry that fails again and again does not keep them waiting.
-    pub(crate) fn release(&mut self, id: StreamId, deliveries: u64) {
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
         self.forget(id);
         let last = self.by_time().range(..(i64::MIN / 2, StreamId::MIN)).next_back();
         let delivered_ms = last.map_or(i64::MIN, |(delivered_ms, _)| delivered_ms + 1);
@@ -284,13 +274,13 @@ impl Group {
     }
 
     /// The pending entries by time of delivery, each with that time.
-    pub(crate) fn by_time(&self) -> &BTreeSet<(i64, StreamId)> {
+    pub fn by_time(&self) -> &BTreeSet<(i64, StreamId)> {
         let all = self.pending.iter().map(|(id, pending)| (pending.delivered_ms, *id));
         self.by_time.get_or_init(|| all.collect())
     }
 
     /// Records another delivery of a pending `id` to the same consumer.
-    pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: i64) {
+    pub fn redeliver(&mut self, id: StreamId, now_ms: i64) {
         if let Some(mut pending) = self.remove(id) {
             pending.delivered_ms = now_ms;
             pending.deliveries += 1;
@@ -299,7 +289,7 @@ impl Group {
     }
 
     /// Removes `id` from the pending entries; returns false if it was not pending.
-    pub(crate) fn forget(&mut self, id: StreamId) -> bool {
+    pub fn forget(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.remove(id) else { return false };
         let Some(name) = pending.consumer else { return true };
         self.save_consumer(&name);
@@ -326,7 +316,7 @@ impl Group {
 
     /// Removes a consumer and its pending entries; returns how many were pending, or `None` if there is no
     /// such consumer.
-    pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
+    pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let ids: Vec<StreamId> = self.pending_of(name, StreamId::MIN).copied().collect();
         ids.into_iter().for_each(|id| drop(self.remove(id)));
         if let Some(by_consumer) = self.by_consumer.get_mut() {

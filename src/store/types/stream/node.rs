@@ -13,8 +13,8 @@
 //! backwards. Trailers are added for a dump.
 
 use super::{Entry, StreamId, StreamLimits};
-use crate::store::journal::Stamp;
-use crate::store::types::listpack::{Draft, Element, Iter, Listpack, Spliced};
+use crate::journal::Stamp;
+use crate::types::listpack::{Draft, Element, Iter, Listpack, Spliced};
 use smallvec::SmallVec;
 
 const DELETED: i64 = 1;
@@ -62,7 +62,7 @@ pub(super) struct Slot {
 
 /// The fields of an entry, each with its value.
 #[derive(Clone)]
-pub(crate) struct Pairs<'n> {
+pub struct Pairs<'n> {
     /// The fields, unless they are among the `body`.
     names: Option<Iter<'n>>,
     body: Iter<'n>,

@@ -8,15 +8,15 @@ pub(crate) type Message = (Box<[u8]>, StreamId);
 
 /// The messages that a stream remembers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Producers {
+pub struct Producers {
     /// How long a message is remembered, in seconds.
-    pub(crate) duration_s: u64,
+    pub duration_s: u64,
     /// Maximum number of messages remembered for each producer.
-    pub(crate) most: u64,
+    pub most: u64,
     /// Number of messages added.
-    pub(crate) added: u64,
+    pub added: u64,
     /// Number of messages that were sent again.
-    pub(crate) duplicates: u64,
+    pub duplicates: u64,
     /// The messages of each producer, ordered by id.
     messages: BTreeMap<Box<[u8]>, VecDeque<Message>>,
     /// The time of the last search for producers without recent messages.
@@ -48,10 +48,10 @@ impl Default for Producers {
 
 impl Producers {
     /// The longest time for which messages may be remembered, in seconds.
-    pub(crate) const MAX_DURATION_S: u64 = 86_400;
+    pub const MAX_DURATION_S: u64 = 86_400;
 
     /// The entry of a message that is remembered at `now_ms`.
-    pub(crate) fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
+    pub fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
         let mut recent = self.messages.get(producer)?.iter().rev();
         let (_, id) = recent.find(|(known, _)| **known == *name)?;
         Some(*id).filter(|id| id.ms >= self.oldest_ms(now_ms))
@@ -118,7 +118,7 @@ impl Producers {
     }
 
     /// The number of producers with messages that are remembered at `now_ms`, and of these messages.
-    pub(crate) fn count(&self, now_ms: u64) -> (usize, usize) {
+    pub fn count(&self, now_ms: u64) -> (usize, usize) {
         let oldest_ms = self.oldest_ms(now_ms);
         let fresh =
             |messages: &VecDeque<Message>| messages.iter().filter(|(_, id)| id.ms >= oldest_ms).count();

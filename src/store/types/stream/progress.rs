@@ -5,7 +5,7 @@ use super::{Group, Stream, StreamId};
 impl Stream {
     /// The number of entries not yet delivered to the group, if it can be determined. It is negative if the group was told
     /// that it has read more than it has.
-    pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
+    pub fn lag(&self, group: &Group) -> Option<i64> {
         let Some(first) = self.first_id().filter(|_| self.entries_added > 0) else { return Some(0) };
         // Entries that were trimmed before the group read them will never be delivered.
         if group.last_id.max(self.max_deleted_id) < first {
@@ -24,7 +24,7 @@ impl Stream {
 
     /// Number of entries a group has read after it also receives `ids`. Before, it had read up to `last`,
     /// which was the `read`-th entry if known.
-    pub(crate) fn entries_read_with(
+    pub fn entries_read_with(
         &self,
         ids: &[StreamId],
         mut last: StreamId,

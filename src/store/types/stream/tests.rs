@@ -1,6 +1,6 @@
 use super::group::{Consumer, Pending};
 use super::*;
-use crate::store::types::listpack::Element;
+use crate::types::listpack::Element;
 
 fn pairs<'a>(words: &'a [&'a str]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone {
     words.chunks(2).map(|pair| (pair[0].as_bytes(), pair[1].as_bytes()))

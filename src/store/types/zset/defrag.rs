@@ -2,14 +2,14 @@
 
 use super::tree::Entry;
 use super::{Form, Large, ZSet};
-use crate::store::defrag::{Mover, Position};
-use crate::store::types::member::Member;
+use crate::defrag::{Mover, Position};
+use crate::types::member::Member;
 
 /// The work of finding a member in the tree, in the units of a [`Mover`].
 const SEARCH_WORK: usize = 24;
 
 impl ZSet {
-    /// See [`Object::defragment`](crate::store::value::Object::defragment).
+    /// See [`Object::defragment`](crate::value::Object::defragment).
     pub(crate) fn defragment(&mut self, at: &mut Position, may_merge: bool, mover: &mut Mover) -> bool {
         let large = match &mut self.form {
             Form::Small(small) => {

@@ -4,19 +4,19 @@
 //! syntax is that of Redis, including the corner cases that arise because the bounds of ZRANGEBYSCORE are
 //! parsed with C's `strtod`.
 
-use crate::text::number::parse_f64;
+use shoal_base::text::number::parse_f64;
 
 /// Scores from `min` to `max`. Empty if `min` is greater than `max`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct ScoreRange {
+pub struct ScoreRange {
     /// The lower bound. Never NaN.
-    pub(crate) min: f64,
+    pub min: f64,
     /// The upper bound. Never NaN.
-    pub(crate) max: f64,
+    pub max: f64,
     /// Whether `min` itself is excluded.
-    pub(crate) min_exclusive: bool,
+    pub min_exclusive: bool,
     /// Whether `max` itself is excluded.
-    pub(crate) max_exclusive: bool,
+    pub max_exclusive: bool,
 }
 
 impl ScoreRange {
@@ -26,7 +26,7 @@ impl ScoreRange {
         ScoreRange { min: f64::NEG_INFINITY, max: f64::INFINITY, min_exclusive: false, max_exclusive: false };
 
     /// Parses two bounds: a number, `-inf` or `+inf`, preceded by `(` if it is exclusive.
-    pub(crate) fn parse(min: &[u8], max: &[u8]) -> Option<ScoreRange> {
+    pub fn parse(min: &[u8], max: &[u8]) -> Option<ScoreRange> {
         let (min, min_exclusive) = parse_score_bound(min)?;
         let (max, max_exclusive) = parse_score_bound(max)?;
         Some(ScoreRange { min, max, min_exclusive, max_exclusive })
@@ -95,7 +95,7 @@ impl<'a> LexBound<'a> {
 
 /// Members from `min` to `max` in byte order. Empty if `min` is greater than `max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LexRange<'a> {
+pub struct LexRange<'a> {
     /// The lower bound.
     pub(crate) min: LexBound<'a>,
     /// The upper bound.
@@ -104,7 +104,7 @@ pub(crate) struct LexRange<'a> {
 
 impl<'a> LexRange<'a> {
     /// Parses two bounds: `-`, `+`, `[member` or `(member`.
-    pub(crate) fn parse(min: &'a [u8], max: &'a [u8]) -> Option<LexRange<'a>> {
+    pub fn parse(min: &'a [u8], max: &'a [u8]) -> Option<LexRange<'a>> {
         Some(LexRange { min: LexBound::parse(min)?, max: LexBound::parse(max)? })
     }
 

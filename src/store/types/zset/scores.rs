@@ -7,8 +7,8 @@
 //! Removals do not narrow them: a set that once had a fraction is likely to get another. -0 loses its sign, as in
 //! the listpacks of Redis.
 
-use crate::store::defrag::Mover;
-use crate::store::types::block::Block;
+use crate::defrag::Mover;
+use crate::types::block::Block;
 use std::ops::Range;
 
 /// Where the width is stored.

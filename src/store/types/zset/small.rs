@@ -5,10 +5,10 @@
 
 use super::scores::Scores;
 use super::{ScoreRange, ZSetLimits};
-use crate::store::defrag::Mover;
-use crate::store::prefetch::prefetch_lines;
-use crate::store::types::listpack::{self, Draft, Element, Listpack};
-use crate::text::number::format_f64;
+use crate::defrag::Mover;
+use crate::prefetch::prefetch_lines;
+use crate::types::listpack::{self, Draft, Element, Listpack};
+use shoal_base::text::number::format_f64;
 use std::ops::Range;
 
 /// Maximum size of a score in a dumped listpack, in bytes.

@@ -19,7 +19,7 @@
 
 mod defrag;
 
-use crate::store::types::member::MemberRef;
+use crate::types::member::MemberRef;
 use std::mem;
 use std::ops::Range;
 
@@ -534,7 +534,7 @@ impl DoubleEndedIterator for Iter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::types::member::Member;
+    use crate::types::member::Member;
     use std::collections::BTreeSet;
 
     /// Checks every part of the invariant; returns the depth and the number of entries.

@@ -4,7 +4,7 @@
 //! The unit is a *visit* of a value.
 
 use super::{Json, Path, PathError};
-use crate::memory;
+use shoal_base::memory;
 
 /// The time of a visit.
 pub(crate) const VISIT_NS: usize = 20;
@@ -28,7 +28,7 @@ const FEW_ITEMS: usize = 256;
 const FREE_STEPS: usize = 8;
 const VISITS_PER_STEP: usize = 20;
 
-pub(crate) struct Budget {
+pub struct Budget {
     spent: usize,
     allowed: usize,
     /// The part of `allowed` that does not depend on the documents.
@@ -72,40 +72,40 @@ impl Budget {
         }
     }
 
-    pub(crate) fn of_read() -> Budget {
+    pub fn of_read() -> Budget {
         Budget::new(1_000_000)
     }
 
     /// Allows fewer repeated matches, as each may rewrite a block.
-    pub(crate) fn of_write() -> Budget {
+    pub fn of_write() -> Budget {
         Budget::new(10_000)
     }
 
     /// For a write or a definition that has succeeded before, perhaps under other limits.
-    pub(crate) fn unlimited() -> Budget {
+    pub fn unlimited() -> Budget {
         Budget { is_limited: false, ..Budget::new(usize::MAX / 2) }
     }
 
     /// The same budget, which ends after `max_visits` at the latest.
-    pub(crate) fn up_to(self, max_visits: usize) -> Budget {
+    pub fn up_to(self, max_visits: usize) -> Budget {
         Budget { max_visits, allowed: self.allowed.min(max_visits), ..self }
     }
 
     /// For a read of one `document`.
-    pub(crate) fn of(document: &Json) -> Budget {
+    pub fn of(document: &Json) -> Budget {
         let mut budget = Budget::of_read();
         budget.add(document);
         budget
     }
 
     /// Allows for a `document` that the request has not met before.
-    pub(crate) fn add(&mut self, document: &Json) {
+    pub fn add(&mut self, document: &Json) {
         self.add_value(document);
         self.passes = 0;
     }
 
     /// Allows for a `value` that has become a part of a document.
-    pub(crate) fn add_value(&mut self, value: &Json) {
+    pub fn add_value(&mut self, value: &Json) {
         self.bytes += value.text_len();
     }
 
@@ -113,18 +113,18 @@ impl Budget {
         self.spent
     }
 
-    pub(crate) fn parsed_bytes(&self) -> usize {
+    pub fn parsed_bytes(&self) -> usize {
         self.parsed_bytes
     }
 
     /// Whether the paths go over a document many times.
-    pub(crate) fn is_repetitive(&self) -> bool {
+    pub fn is_repetitive(&self) -> bool {
         self.is_limited && self.passes > FEW_PASSES
     }
 
     /// Counts work.
     #[inline]
-    pub(crate) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+    pub fn spend(&mut self, visits: usize) -> Result<(), PathError> {
         self.spent = self.spent.saturating_add(visits);
         self.require(self.spent <= self.allowed)
     }
@@ -183,7 +183,7 @@ impl Budget {
 
 /// Gives a row of like items up once it is plain that the budget will not last, and not only when all is spent.
 #[derive(Default)]
-pub(crate) struct Forecast {
+pub struct Forecast {
     /// What had been spent before the last item, and what its size excuses.
     spent: usize,
     /// How many items in a row have cost far too much for the rest.
@@ -198,7 +198,7 @@ impl Forecast {
 
     /// Must be called before each item, with the number of those `left` after it.
     #[inline]
-    pub(crate) fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
+    pub fn check(&mut self, budget: &Budget, left: usize) -> Result<(), PathError> {
         const MAX_COSTLY_ITEMS: u8 = 4;
         let cost = budget.spent.saturating_sub(std::mem::replace(&mut self.spent, budget.spent));
         let rest = cost.saturating_mul(left);

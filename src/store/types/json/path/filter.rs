@@ -2,9 +2,9 @@
 
 use super::select::Search;
 use super::{Budget, PathError, Segment, VISIT_NS, are_static, passes};
-use crate::process::thread_cpu_ns;
-use crate::store::types::json::{Json, Kind, Node};
+use crate::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
+use shoal_base::process::thread_cpu_ns;
 use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
 

@@ -2,8 +2,8 @@
 
 use super::filter::Pattern;
 use super::{Budget, Forecast, PathError, Segment};
-use crate::store::types::json::node::Items;
-use crate::store::types::json::{Json, Kind, Node};
+use crate::types::json::node::Items;
+use crate::types::json::{Json, Kind, Node};
 use smallvec::SmallVec;
 use std::ops::Range;
 

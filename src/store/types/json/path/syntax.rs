@@ -5,7 +5,7 @@
 
 use super::filter::{Filter, Operator, Pattern, Term};
 use super::{Budget, MAX_NESTING, PathError, Segment};
-use crate::store::types::json::{Json, Number};
+use crate::types::json::{Json, Number};
 
 /// The maximum size of all compiled regular expressions of a path, in bytes.
 const MAX_PATTERN_BYTES: usize = 4 << 20;

@@ -1,7 +1,7 @@
 //! Moves the nodes of a tree, and follows members that have moved.
 
 use super::{Entry, Node, ScoreTree, place};
-use crate::store::defrag::Mover;
+use crate::defrag::Mover;
 
 impl ScoreTree {
     /// Replaces the entry that equals `entry`, and its copies in inner nodes.
