@@ -3,6 +3,7 @@
 //! Libraries are kept as source text, so that this node's snapshots and logs have those of its cluster and its earlier files.
 
 pub mod eval;
+#[expect(dead_code, reason = "only Lua calls the host")]
 pub mod host;
 #[path = "absent/library.rs"]
 pub mod library;
@@ -22,7 +23,7 @@ use shoal_protocol::resp::{Args, Output};
 use std::convert::Infallible;
 
 /// A compiled function, of which there is none.
-pub(crate) struct Compiled(Infallible);
+pub struct Compiled(Infallible);
 
 /// Stands in for a virtual machine.
 #[derive(Default)]

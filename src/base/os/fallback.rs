@@ -37,6 +37,8 @@ pub fn mapping_limits() -> [Option<usize>; 2] {
     [None; 2]
 }
 
+/// # Safety
+/// As on Linux.
 pub unsafe fn exempt_from_data_limit(_: usize, _: usize) {}
 
 /// Windows has no such signal, and on macOS every socket has SO_NOSIGPIPE.

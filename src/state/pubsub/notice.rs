@@ -202,8 +202,8 @@ pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {
 
 /// The inverse of [`encode_items`].
 pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
-    let (mut items, dbs, Numbered(fields)): (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>) =
-        postcard::from_bytes(bytes)?;
+    type Encoded = (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>);
+    let (mut items, dbs, Numbered(fields)): Encoded = postcard::from_bytes(bytes)?;
     let times = items.iter_mut().filter_map(|(_, item)| match item {
         Item::Release(.., made_ms) => Some(made_ms),
         Item::Relayed(relayed) => Some(&mut relayed.made_ms),

@@ -28,6 +28,8 @@ pub unsafe fn remap(at: *mut u8, size: usize, new_size: usize) -> Option<*mut u8
     Some(block(unsafe { libc::mremap(at.cast(), size, new_size, libc::MREMAP_MAYMOVE) }))
 }
 
+/// # Safety
+/// As on Linux.
 #[cfg(target_os = "macos")]
 pub unsafe fn remap(_: *mut u8, _: usize, _: usize) -> Option<*mut u8> {
     None

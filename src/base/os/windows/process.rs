@@ -66,6 +66,8 @@ pub fn forks() -> u32 {
     1
 }
 
+/// # Safety
+/// As on Linux.
 pub unsafe fn fork() -> io::Result<bool> {
     Err(unsupported())
 }
@@ -80,6 +82,8 @@ pub fn switch_user(_: &[u8], _: impl FnOnce()) -> io::Result<()> {
 
 pub const HAS_TITLES: bool = false;
 
+/// # Safety
+/// As on Linux.
 pub unsafe fn take_argument_memory(_: &[Vec<u8>]) -> Option<&'static mut [u8]> {
     None
 }
