@@ -1,6 +1,6 @@
 //! The lines in which requests wait for memory, first come first served.
 //!
-//! A waiter has a [`Spot`], and leaves by dropping it. Only the first one gets memory. It is woken when a permit gives some
+//! A waiter has a [`Spot`], and leaves by dropping it. Except among imports, only the first one gets memory. It is woken when a permit gives some
 //! back, and by each tick, as nobody tells when keys or buffers are freed. Those of a worker that is held up are passed over.
 
 use crate::process::uptime_ns;

@@ -32,6 +32,8 @@ pub const MESSAGES: usize = 4;
 
 /// Replies and other buffers up to this length need no permit, and never wait.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
+/// The same for changes. It is less, as one transaction has a permit in each of its partitions.
+const SMALL_CHANGE_BYTES: usize = 4 << 10;
 /// The [`window`] of a full node.
 pub const MIN_WINDOW_BYTES: usize = ALWAYS_ALLOWED / 4;
 /// The budget is one part in this many of the free memory.
@@ -54,7 +56,8 @@ impl<const POOL: usize> Permit<POOL> {
     /// Grows or shrinks to `bytes`, whatever others have.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
-        let bytes = if bytes > SMALL_REPLY_BYTES { bytes } else { 0 };
+        let least = if POOL == CHANGES { SMALL_CHANGE_BYTES } else { SMALL_REPLY_BYTES };
+        let bytes = if bytes > least { bytes } else { 0 };
         if bytes != self.0 {
             self.change(bytes);
         }

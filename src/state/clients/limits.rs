@@ -143,19 +143,20 @@ fn is_stalled(client: &ClientShared, now_ms: i64) -> bool {
 /// using up the memory of the process.
 #[cold]
 fn close_largest(state: &State, stats: &WorkerStats, figure: fn(&Figures) -> &AtomicUsize) {
-    // CLIENT NO-EVICT cannot save a connection from the end of its node.
-    let is_exempt =
-        |client: &ClientShared| client.has_flag(client_flag::NO_EVICT) && !crate::memory::is_critical();
+    // Answers of other nodes may have the only copy of what a write has removed. They do not grow, and are freed as they are read.
+    let is_draining = |client: &ClientShared| {
+        client.figures.relayed.load(Relaxed) > figure(&client.figures).load(Relaxed) / 2
+            && !is_stalled(client, unix_ms())
+    };
+    // Neither that nor CLIENT NO-EVICT can save a connection from the end of its node.
+    let is_exempt = |client: &ClientShared| {
+        (client.has_flag(client_flag::NO_EVICT) || is_draining(client)) && !crate::memory::is_critical()
+    };
     let clients = state.clients.all().into_iter().filter(|client| !is_exempt(client));
     let sized = clients.map(|client| (figure(&client.figures).load(Relaxed), client));
     if let Some((bytes, client)) =
         sized.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
     {
-        // Answers of other nodes may have the only copy of what a write has removed. They do not grow, and are freed as they are read.
-        let is_draining = client.figures.relayed.load(Relaxed) > bytes / 2 && !is_stalled(&client, unix_ms());
-        if is_draining && !crate::memory::is_critical() {
-            return;
-        }
         stats.evicted_clients.add(1);
         tracing::warn!(
             "evicting client {} ({}): memory runs out, and it holds {bytes} bytes",
