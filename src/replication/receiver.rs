@@ -255,7 +255,7 @@ impl Applier {
                 && let Some((db, key)) = effect::first_key(effects)
             {
                 while let Some(pause) = saves_key(state, head.partition, db, hash(key)) {
-                    pause.pass().await;
+                    Box::pin(self.worker.pause(pause)).await;
                 }
             }
             loop {

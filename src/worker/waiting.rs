@@ -2,6 +2,7 @@
 
 use super::Worker;
 use crate::engine::context::Flow;
+use crate::engine::run::ahead::Pause;
 use crate::memory::{Line, Precedence};
 use crate::state::clients::limits::queue_for_memory;
 use crate::state::sync::ticket::Ticket;
@@ -50,6 +51,14 @@ impl Worker {
             biased;
             () = self.wait(ticket) => {}
             () = poll_fn(|task| if is_over(task) { Poll::Ready(()) } else { Poll::Pending }) => {}
+        }
+    }
+
+    /// Ready when a task may go on with its work after this `pause`.
+    pub(crate) async fn pause(&self, pause: Pause) {
+        match pause {
+            Pause::Turn => tokio::task::yield_now().await,
+            Pause::Wait(mut ticket) => self.wait(&mut ticket).await,
         }
     }
 

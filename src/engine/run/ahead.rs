@@ -27,7 +27,6 @@ use parking_lot::Mutex;
 use restoring::Restoring;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The bytes that a slice encodes or copies.
 const SLICE_BYTES: usize = 128 << 10;
@@ -46,14 +45,6 @@ pub(crate) enum Pause {
     Turn,
     /// It waits for another thread, another request or the disk.
     Wait(Ticket),
-}
-
-impl Pause {
-    /// Ready when a task may go on with its work.
-    pub(crate) async fn pass(self) {
-        let Pause::Wait(mut ticket) = self else { return tokio::task::yield_now().await };
-        let _ = tokio::time::timeout(ticket.timeout().unwrap_or(Duration::MAX), ticket.called()).await;
-    }
 }
 
 impl From<Pause> for Flow {

@@ -15,7 +15,7 @@ pub(super) async fn save_for_snapshot(net: &Net, step: &Step) {
         if let Work::Apply(number, change) = work {
             for (db, key) in &change.keys {
                 while let Some(pause) = saves_key(&net.worker().state, *number, *db, hash(key)) {
-                    pause.pass().await;
+                    net.worker().pause(pause).await;
                 }
             }
         }
@@ -25,7 +25,7 @@ pub(super) async fn save_for_snapshot(net: &Net, step: &Step) {
             && let Some(pause) =
                 saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())
         {
-            pause.pass().await;
+            net.worker().pause(pause).await;
         }
     }
 }
@@ -50,7 +50,7 @@ pub(super) async fn prepare_moves(net: &Net, step: &Step) -> Vec<Moving> {
     let mut moves = plan(state, step);
     for moving in &mut moves {
         while let Some(pause) = moving.step(state) {
-            pause.pass().await;
+            net.worker().pause(pause).await;
         }
     }
     moves

@@ -7,6 +7,8 @@ use crate::state::replication::completions::Attempt;
 use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Answer, Claim, Mode, Step};
 use crate::transaction::Net;
+use futures_util::future::select;
+use std::pin::pin;
 use std::time::Duration;
 
 /// Up to this age, in ns, a transaction that already holds locks lets waiting plain requests go first on further keys.
@@ -81,11 +83,7 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answ
         let queued = queued
             .get_or_insert_with(|| cluster.reserving.join_by_age(step.id, step.age, step.wanted.clone()));
         let mut ticket = ticket.within(Duration::from_nanos(left_ns));
-        tokio::select! {
-            biased;
-            () = net.worker().wait(&mut ticket) => {}
-            () = queued.changed(is_first) => {}
-        }
+        select(pin!(net.worker().wait(&mut ticket)), pin!(queued.changed(is_first))).await;
         is_first = queued.is_first();
     }
 }
