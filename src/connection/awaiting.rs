@@ -161,17 +161,13 @@ impl Connection {
             fetch_ahead(&worker.state, client.db, codec.protocol(), input, &mut client.request.fetches);
             client.request.ticket = Some(client.request.fetches.ticket());
         }
-        // It keeps the horizon of its first wait, so that later ordered transactions cannot starve it.
-        client.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
-        let ticket = client.request.ticket.as_mut().expect("such a turn leaves one");
         // Others may be waiting for the memory of its earlier replies.
         let has_work = |task: &mut Context<'_>| {
             client.shared.has_mail()
                 || client.shared.has_given_up()
                 || (!output.is_empty() && stream.poll_write_ready(task).is_ready())
         };
-        worker.wait_unless(ticket, has_work).await;
-        client.request.fetches.have_ended();
+        worker.wait_in_flight(&mut client.request, has_work).await;
     }
 
     /// Waits for the answers to forwarded requests, unless they have been `fetched`, and for all that the replies depend on. Then

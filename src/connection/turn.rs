@@ -256,10 +256,6 @@ impl Connection {
         let ran = self.codec.run(&mut context, ahead);
         state.cluster.gathering.note_running(self.worker.index, false);
         self.client.conditions.lease.try_pass(&state.cluster);
-        // Only the request that has waited keeps its ticket on the way to another stack.
-        if ran.1 == Turn::OnStack && ran.0 > 0 {
-            self.client.request.ticket = None;
-        }
         if !self.client.request.fetches.is_empty() && ran.1 == Turn::Done {
             self.client.request.fetches.clear();
         }

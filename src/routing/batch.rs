@@ -263,7 +263,10 @@ impl<'a> Batch<'a> {
     /// `asked`.
     async fn drain(&mut self, count: usize, later: &[Forwarded], asked: &[Option<Asked>]) {
         // Their messages would wait for this client, and so would those of others for the same keys.
-        if later.iter().any(|request| request.caller.holds) || self.client.has_steps_after(count - 1) {
+        let state = &self.worker.state;
+        let may_be_heard = || state.has_subscribers() || !state.is_in_touch();
+        let are_held = later.iter().any(|request| request.caller.holds) && may_be_heard();
+        if are_held || self.client.has_steps_after(count - 1) {
             return;
         }
         self.reply_early(count).await;

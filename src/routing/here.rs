@@ -50,7 +50,6 @@ pub(super) async fn run_here(
     let mut local = LocalRun::new(worker, connection, request, part);
     let is_needless =
         || connection.shared.has_given_up() || (connection.shared.has_withdrawn() && part.is_attempt());
-    let mut ticket;
     loop {
         let mut flow =
             local.try_once(worker, run.attempt, run.again(part)).map_err(|Forgotten| refusal(FORGOTTEN))?;
@@ -72,15 +71,12 @@ pub(super) async fn run_here(
         if is_needless() {
             return Err(CallError::Full);
         }
-        ticket = worker.ticket_for(flow);
-        let Some(ticket) = &mut ticket else {
-            worker.give_way().await;
-            continue;
-        };
-        // Keep the horizon of the first attempt, so that later ordered transactions cannot starve this part.
-        local.proxy.request.horizon.get_or_insert_with(|| worker.state.cluster.horizon());
-        worker.wait_unless(ticket, |_| is_needless()).await;
-        local.proxy.request.fetches.have_ended();
+        let request = &mut local.proxy.request;
+        request.ticket = worker.ticket_for(flow);
+        match request.ticket {
+            Some(_) => worker.wait_in_flight(request, |_| is_needless()).await,
+            None => worker.give_way().await,
+        }
     }
     let LocalAnswer { bytes, report, conditions } = local.end(worker)?;
     if !connection.conditions.lease.is_due {

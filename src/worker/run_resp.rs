@@ -52,7 +52,8 @@ pub(crate) fn run(
             engine::call(context, request.args, request.foreseen)
         };
         match flow {
-            Flow::Next => {}
+            // What its ticket holds back must not wait for a slow script behind it.
+            Flow::Next => context.client.request.ticket = None,
             unfinished => return (consumed, Turn::after(unfinished, context.client)),
         }
         consumed = request.end;

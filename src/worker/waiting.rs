@@ -1,6 +1,7 @@
 //! Waits for the tickets of requests (`state/sync/ticket.rs`).
 
 use super::Worker;
+use crate::engine::client::InFlight;
 use crate::engine::context::Flow;
 use crate::engine::run::ahead::Pause;
 use crate::memory::{Line, Precedence};
@@ -52,6 +53,18 @@ impl Worker {
             () = self.wait(ticket) => {}
             () = poll_fn(|task| if is_over(task) { Poll::Ready(()) } else { Poll::Pending }) => {}
         }
+    }
+
+    /// [`Worker::wait_unless`] for the ticket of a `request`.
+    pub(crate) async fn wait_in_flight(
+        &self,
+        request: &mut InFlight,
+        is_over: impl FnMut(&mut Context<'_>) -> bool,
+    ) {
+        // It keeps the horizon of its first wait, so that later ordered transactions cannot starve it.
+        request.horizon.get_or_insert_with(|| self.state.cluster.horizon());
+        self.wait_unless(request.ticket.as_mut().expect("a request that waits has one"), is_over).await;
+        request.fetches.have_ended();
     }
 
     /// Ready when a task may go on with its work after this `pause`.

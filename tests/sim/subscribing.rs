@@ -13,8 +13,6 @@ struct Scene {
     w: World,
     publisher: Session,
     subscriber: Session,
-    /// Without any subscriber that the publisher's node knows of, nothing would be held.
-    _other_subscriber: Session,
     /// A key of the primary. So is any that begins with it.
     key: String,
 }
@@ -24,7 +22,6 @@ impl Scene {
     /// is slow to arrive.
     fn with_a_release_on_its_way() -> Scene {
         let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
-        let _other_subscriber = subscribe(&mut w, PRIMARY);
         w.run_ms(1000);
         let nth = w.clients.keys.iter().position(|key| checks::serves(&w, PRIMARY, key.partition));
         let key = name(&w, "topic", nth.expect("a key of each node"));
@@ -33,8 +30,7 @@ impl Scene {
         w.net.stalls.insert((PUBLISHER, SUBSCRIBER), w.now + 250 * MS);
         let subscriber = subscribe(&mut w, SUBSCRIBER);
         w.run_ms(20);
-        let mut scene =
-            Scene { publisher: sessions::connect_to(&w, PUBLISHER), w, subscriber, _other_subscriber, key };
+        let mut scene = Scene { publisher: sessions::connect_to(&w, PUBLISHER), w, subscriber, key };
         scene.publish("", &[1, 2]);
         scene
     }

@@ -49,10 +49,3 @@ pub(crate) fn holds_events(context: &RequestContext, parts: &[Part]) -> bool {
         && parts.iter().any(|part| !part.is_repeatable && part.form.token().is_none())
         && (context.client.has_unheard() || parts.iter().any(|part| !part.places.is_empty()))
 }
-
-/// Whether the messages of a script or transaction that is about to be forwarded are to be held.
-pub(super) fn holds_published(context: &RequestContext) -> bool {
-    let RequestContext { state, client, .. } = context;
-    // A node that has just started may not know all subscribers yet.
-    client.has_unheard() && (state.has_subscribers() || client.has_steps() || !state.is_in_touch())
-}

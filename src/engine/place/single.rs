@@ -12,8 +12,8 @@ use super::way::{self, Shape, Span, Way};
 use super::whole::{await_whole, changes_at_once, push_flush, shared, whole};
 use super::{
     aware, copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator,
-    is_spread, is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed,
-    scatter, waves,
+    is_spread, is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter,
+    waves,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
@@ -261,7 +261,8 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     part.is_recorded = held.len() == 1 && command.may_change();
     let mut holds = false;
     if runs_script(command) {
-        holds = messages::holds_published(context);
+        // Also if this node knows no subscriber, as the primary may hear of one first.
+        holds = context.client.has_unheard();
         waves::note_forwarded(context, row, args, held);
     }
     let may_read_copy = leased::may_ask_copy(context)

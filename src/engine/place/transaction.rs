@@ -7,8 +7,8 @@ use super::watch::{self, Watch};
 use super::waves::{self, When};
 use super::way::{self, Needs, Shape, Span, Way};
 use super::{
-    count_for_regions, distribute, is_script_for_coordinator, is_staged, leased, messages,
-    must_be_sent_again, note_written, push, push_distributed,
+    count_for_regions, distribute, is_script_for_coordinator, is_staged, leased, must_be_sent_again,
+    note_written, push, push_distributed,
 };
 use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
@@ -222,7 +222,7 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, wave: Opti
         places: Vec::new(),
     };
     let publishes = queued(multi).any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
-    let holds = publishes && messages::holds_published(context);
+    let holds = publishes && context.client.has_unheard();
     let had_local_part = context.client.pipeline.has_local_part;
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
     let caller = &mut push(context, smallvec![part], Merge::Only).caller;

@@ -152,10 +152,14 @@ fn close_largest(state: &State, stats: &WorkerStats, figure: fn(&Figures) -> &At
     let is_exempt = |client: &ClientShared| {
         (client.has_flag(client_flag::NO_EVICT) || is_draining(client)) && !crate::memory::is_critical()
     };
-    let clients = state.clients.all().into_iter().filter(|client| !is_exempt(client));
-    let sized = clients.map(|client| (figure(&client.figures).load(Relaxed), client));
+    let (exempt, others): (Vec<_>, Vec<_>) =
+        state.clients.all().into_iter().partition(|client| is_exempt(client));
+    // Beside a client that drains, closing small ones would free little, and go on until that has read enough.
+    let is_any_draining = exempt.iter().any(|client| is_draining(client));
+    let min_bytes = if is_any_draining { crate::memory::MIN_WINDOW_BYTES } else { FREE_BYTES };
+    let sized = others.into_iter().map(|client| (figure(&client.figures).load(Relaxed), client));
     if let Some((bytes, client)) =
-        sized.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > FREE_BYTES)
+        sized.max_by_key(|(bytes, _)| *bytes).filter(|(bytes, _)| *bytes > min_bytes)
     {
         stats.evicted_clients.add(1);
         tracing::warn!(
