@@ -294,11 +294,11 @@ def on_two_nodes(shoal):
             return "left to do: nothing" in status and len(re.findall(r" up +128 +128 ", status)) == 2
 
         await_result("the cluster does not settle", lambda: is_settled(other) and is_settled(node))
-        ranges = other.client.ask("CLUSTER", "SLOTS")
         own = [
             range(int(first), int(last) + 1)
-            for first, last, primary, *_ in ranges
-            if int(primary[1]) == node.port
+            for _, slots, _, (primary, *_) in other.client.ask("CLUSTER", "PARTITIONS")
+            if int(primary[primary.index("port") + 1]) == node.port
+            for first, last in zip(slots[::2], slots[1::2], strict=True)
         ]
         here, there = [], []
         for key in key_names():

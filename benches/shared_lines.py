@@ -201,11 +201,11 @@ def keys_of(slots: list[range]) -> list[list[str]]:
 
 
 def slots_of(node: Node) -> list[range]:
-    ranges = node.client.ask("CLUSTER", "SLOTS")
     return [
         range(int(first), int(last) + 1)
-        for first, last, primary, *_ in ranges
-        if int(primary[1]) == node.port
+        for _, slots, _, (primary, *_) in node.client.ask("CLUSTER", "PARTITIONS")
+        if int(primary[primary.index("port") + 1]) == node.port
+        for first, last in zip(slots[::2], slots[1::2], strict=True)
     ]
 
 

@@ -229,8 +229,7 @@ complete -c shoal -n $node -l unknown-outcome -x -a 'error close'
 complete -c shoal -n $node -l sentinel-master-names -r
 complete -c shoal -n $node -l sentinel-port -r
 complete -c shoal -n $node -l cluster-view -x -a 'standalone cluster'
-complete -c shoal -n $node -l cluster-map -x -a 'primaries one-shard'
-complete -c shoal -n $node -l cluster-detect-clients -x -a 'yes no'
+complete -c shoal -n $node -l cluster-client-port -r
 complete -c shoal -n $node -l ack -r
 complete -c shoal -n $node -l read-from -x -a 'primary local'
 complete -c shoal -n $node -l pipeline-order -x -a 'keys all'

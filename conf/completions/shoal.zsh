@@ -212,8 +212,7 @@ _shoal_words() {
             --sentinel-master-names
             --sentinel-port
             --cluster-view
-            --cluster-map
-            --cluster-detect-clients
+            --cluster-client-port
             --ack
             --read-from
             --pipeline-order
@@ -273,7 +272,6 @@ _shoal_words() {
         *:--enable-debug-command) values=(no yes local) ;;
         *:--tls-auth-clients) values=(no yes optional) ;;
         *:--oom-score-adj) values=(no yes relative absolute) ;;
-        *:--cluster-map) values=(primaries one-shard) ;;
         *:--read-from) values=(primary local) ;;
         *:--rdb-dialect) values=(redis valkey) ;;
         *:--upstream-writes) values=(remove copy) ;;
@@ -319,7 +317,6 @@ _shoal_words() {
         *:--cluster-report-stalls | \
         *:--witness | \
         *:--gateway | \
-        *:--cluster-detect-clients | \
         *:--region-auto | \
         *:--replica-serve-stale-data | \
         *:--replica-ignore-maxmemory | \

@@ -73,12 +73,13 @@ use table::{COUNT, Id, Kind, Mutability, TABLE};
 use value::{OutputLimits, Reason, Value};
 
 /// The directives that name a port.
-const PORTS: [Id; 8] = [
+const PORTS: [Id; 9] = [
     id::PORT,
     id::TLS_PORT,
     id::MEMCACHED_PORT,
     id::MEMCACHED_TLS_PORT,
     id::SENTINEL_PORT,
+    id::CLUSTER_CLIENT_PORT,
     id::STATE_SERVER_PORT,
     id::ADMIN_PORT,
     id::CLUSTER_PORT,
@@ -373,6 +374,12 @@ impl Config {
         let sharded = sharded.map_or(Ok(&*present), std::str::from_utf8).ok()?;
         let sharded = value::shardings(&sharded.split_whitespace().collect::<Vec<_>>()).ok()?;
         Some(caches.overriding(value::databases_with(&sharded, "no"), |cache| cache.sharded.map(|is| !is)))
+    }
+
+    /// Whether `port` is turned off in favour of `tls-port`. Further ports for RESP then have TLS too.
+    #[doc(hidden)]
+    pub fn is_only_tls(&self) -> bool {
+        self.int(id::PORT) == 0 && self.int(id::TLS_PORT) != 0
     }
 
     /// The port for other nodes: the configured one, or `port` (`tls-port` if that is disabled) plus 10000.

@@ -5,7 +5,6 @@
 
 pub(crate) mod announced;
 pub(crate) mod awaited;
-pub(crate) mod aware;
 pub(crate) mod clients;
 pub(crate) mod gateways;
 pub(crate) mod gathering;

@@ -64,7 +64,9 @@ impl Deployment {
         let info = client.info().await?;
         let is_cluster = if info.is_shoal() {
             // Otherwise each node answers for all keys.
+            let port = endpoint.address.port.to_string();
             client.directive("redirect").await?.is_some_and(|how| how == b"moved")
+                || client.directive("cluster-client-port").await?.is_some_and(|own| own == port.as_bytes())
         } else {
             info.is_cluster()
         };

@@ -1,9 +1,9 @@
 //! CLUSTER: the Redis commands for cluster-aware clients, and commands for administrators.
 //!
 //! In Redis, a node is either a primary or a replica. In Shoal, each node is both, for different partitions.
-//! Each serving node therefore reports itself as the primary of the slots it serves, and CLUSTER SHARDS and
-//! REPLICAS list the nodes with copies of these slots as its replicas. A standalone node appears as a cluster
-//! with one member. `cluster-map one-shard` shows another map (`shard.rs`).
+//! Clients are shown either one shard, or each serving node as the primary of its slots (`shard.rs`). In the second
+//! case, CLUSTER SHARDS and REPLICAS list the nodes with copies of these slots as its replicas. A standalone node appears
+//! as a cluster with one member.
 
 mod admin;
 pub(crate) mod catching_up;
@@ -32,7 +32,6 @@ use super::server::container;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::error::CmdError;
-use crate::engine::place::aware::{self, Asking};
 use crate::engine::table::command::{
     Command, Cx, Flags, Group, Spread, category, command, flag, flags, reply_help,
 };
@@ -188,6 +187,11 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "",
                 "Returns the cluster configuration for a node.",
             ),
+            sub("cluster|partitions", 2, partitions).tips(NONDETERMINISTIC).complexity("O(N)").doc(
+                "7.2.0",
+                "",
+                "Returns which nodes hold which slots, in the form of CLUSTER SHARDS, whatever map clients are shown.",
+            ),
             sub("cluster|rebalance", -2, admin::rebalance).flags(STEERING).complexity("O(N)").doc(
                 "7.2.0",
                 "[DRYRUN]",
@@ -306,11 +310,9 @@ pub(crate) fn must_be_member(state: &State) -> Result<(), CmdError> {
     if state.cluster.is_gateway() { Err(IS_GATEWAY) } else { Ok(()) }
 }
 
-/// Notes that a client asks for the slots. Fails for one that would take the node for part of a cluster, although INFO says otherwise.
-fn admit_to_map(cx: &mut Cx, asking: Asking) -> Result<(), CmdError> {
-    if !stackexchange::is_behind(cx.client) {
-        aware::note_asking(cx.state, cx.client, asking);
-    } else if !is_shown(cx.state) {
+/// Refuses the map to a client that would take the node for part of a cluster, although INFO says otherwise.
+fn admit_to_map(cx: &Cx) -> Result<(), CmdError> {
+    if stackexchange::is_behind(cx.client) && !is_shown(cx.state) {
         return Err(CmdError::new("ERR This instance has cluster support disabled"));
     }
     Ok(())
@@ -380,7 +382,7 @@ fn myid(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 
 /// CLUSTER NODES
 fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    admit_to_map(cx, Asking::Nodes)?;
+    admit_to_map(cx)?;
     let (view, only_primary) = shard::shown(cx);
     let mut text = String::new();
     for place in &view.places {
@@ -404,7 +406,7 @@ fn nodes(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
 /// CLUSTER SLOTS. Clients that use this command expect a node to be either a primary or a replica, never
 /// both, so it lists replicas only if there is one primary.
 fn slots(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    admit_to_map(cx, Asking::Ranges)?;
+    admit_to_map(cx)?;
     let (view, only_primary) = shard::shown(cx);
     let preferred = Preferred::of(&cx.state.config);
     let mut served: Vec<(u16, u16, &Place)> = Vec::new();
@@ -455,8 +457,21 @@ fn write_slots_node(out: &mut Output, place: &Place, preferred: Preferred) {
 
 /// CLUSTER SHARDS
 fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    admit_to_map(cx, Asking::Ranges)?;
+    admit_to_map(cx)?;
     let (view, only_primary) = shard::shown(cx);
+    write_shards(cx, &view, only_primary.is_none());
+    Ok(())
+}
+
+/// CLUSTER PARTITIONS
+fn partitions(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
+    let view = View::of(cx);
+    write_shards(cx, &view, true);
+    Ok(())
+}
+
+/// Writes the shards of `view`. With `has_idle`, each node that holds nothing is one too.
+fn write_shards(cx: &mut Cx, view: &View, has_idle: bool) {
     let preferred = Preferred::of(&cx.state.config);
     let mut shards: Vec<(&[NodeId], Vec<&Range>)> = Vec::new();
     for range in &view.ranges {
@@ -466,7 +481,7 @@ fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         }
     }
     let idle = view.places.iter().filter(|place| !view.ranges.iter().any(|r| r.holders.contains(&place.id)));
-    if only_primary.is_none() {
+    if has_idle {
         shards.extend(idle.map(|place| (std::slice::from_ref(&place.id), Vec::new())));
     }
     let out = &mut *cx.out;
@@ -509,7 +524,6 @@ fn shards(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             out.int(0);
         }
     }
-    Ok(())
 }
 
 /// CLUSTER LINKS: lists the replication streams to other nodes.
@@ -652,6 +666,8 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             "NODES",
             "    Return cluster configuration seen by node. Output format:",
             "    <id> <ip:port@bus-port[,hostname]> <flags> <primary> <pings> <pongs> <epoch> <link> <slot> ...",
+            "PARTITIONS",
+            "    Return which nodes hold which slots, like SHARDS, whatever map clients are shown.",
             "REBALANCE [DRYRUN]",
             "    Spread evenly what was placed by MOVE and FAILOVER, or tell what that would move.",
             "RECOVER FORCE",

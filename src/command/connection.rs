@@ -88,7 +88,6 @@ fn ping(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     if args.len() > 2 {
         return Err(error::wrong_arity("ping"));
     }
-    crate::engine::place::aware::note_ping(cx.state, cx.client);
     let message = args.get(1);
     if !cx.client.subscriptions.is_empty() && cx.out.proto == Proto::Resp2 {
         cx.out.array(2);

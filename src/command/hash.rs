@@ -396,13 +396,15 @@ fn hscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         with_values &= !known;
         Ok(known)
     })?;
-    let next = hash.scan(cursor, options.count, |name, value| {
-        if options.accepts(name.as_bytes(&mut itoa::Buffer::new())) {
-            reply.push(name);
-            if with_values {
-                reply.push(value);
+    let next = scan::in_table(cx.state, cursor, |at| {
+        hash.scan(at, options.count, |name, value| {
+            if options.accepts(name.as_bytes(&mut itoa::Buffer::new())) {
+                reply.push(name);
+                if with_values {
+                    reply.push(value);
+                }
             }
-        }
+        })
     });
     reply.send(cx.out, next);
     Ok(())

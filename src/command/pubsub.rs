@@ -235,8 +235,7 @@ fn tell_nodes_without_keys(cx: &Cx, message: impl FnOnce() -> pubsub::Message) {
 
 /// Replies to a `query` about the subscribers of this node if all nodes are being asked, and otherwise about all.
 fn reply(cx: &mut Cx, query: Query) -> Result<(), CmdError> {
-    let asks_all =
-        cx.client.is_peer() || cx.client.request.is_for_share || is_redirected(cx.state, cx.client);
+    let asks_all = cx.client.is_peer() || is_redirected(cx.state, cx.client);
     if asks_all && !is_nested(cx.client) && !matches!(query, Query::Receivers(..)) {
         Census::of_node(cx.state).answer(&query, cx.out);
     } else if !cx.state.uses_uplink() {

@@ -215,10 +215,12 @@ fn sscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Ok(());
     };
     let options = scan::Options::parse(args, 3, |_, _| Ok(false))?;
-    let next = set.scan(cursor, options.count, |member| {
-        if options.accepts(member.as_bytes(&mut itoa::Buffer::new())) {
-            reply.push(member);
-        }
+    let next = scan::in_table(cx.state, cursor, |at| {
+        set.scan(at, options.count, |member| {
+            if options.accepts(member.as_bytes(&mut itoa::Buffer::new())) {
+                reply.push(member);
+            }
+        })
     });
     reply.send(cx.out, next);
     Ok(())

@@ -423,19 +423,21 @@ fn zscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     // Redis formats the scores of large sets with all significant digits.
     let is_large = !zset.is_small();
     let (mut name, mut text) = (itoa::Buffer::new(), Vec::new());
-    let next = zset.scan(cursor, options.count, |member, score| {
-        if options.accepts(member.as_bytes(&mut name)) {
-            reply.push(member);
-            if with_scores {
-                text.clear();
-                if is_large {
-                    format_general(score, 17, &mut text);
-                } else {
-                    format_f64(score, &mut text);
+    let next = scan::in_table(cx.state, cursor, |at| {
+        zset.scan(at, options.count, |member, score| {
+            if options.accepts(member.as_bytes(&mut name)) {
+                reply.push(member);
+                if with_scores {
+                    text.clear();
+                    if is_large {
+                        format_general(score, 17, &mut text);
+                    } else {
+                        format_f64(score, &mut text);
+                    }
+                    reply.push_with(|out| out.bulk(&text));
                 }
-                reply.push_with(|out| out.bulk(&text));
             }
-        }
+        })
     });
     reply.send(cx.out, next);
     Ok(())

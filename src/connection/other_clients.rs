@@ -8,9 +8,6 @@ use crate::engine::client::other_clients::{OtherClients, Total};
 impl Connection {
     /// Asks the other nodes, and replaces the markers in the output. All other replies must be confirmed, as they move.
     pub(super) async fn reach_other_clients(&mut self, work: OtherClients) {
-        if let Some(report) = work.asking {
-            crate::broadcast::aware::tell(&self.worker, &[report]).await;
-        }
         let (worker, state) = (&self.worker, &self.worker.state);
         clients::await_left(state, work.leaving).await;
         if work.questions.is_empty() {

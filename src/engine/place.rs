@@ -8,7 +8,6 @@
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
 
-pub(crate) mod aware;
 pub(crate) mod confined;
 mod copies;
 pub(crate) mod distributed;
@@ -19,6 +18,7 @@ pub(crate) mod merge;
 pub(crate) mod messages;
 pub(crate) mod redirect;
 pub(crate) mod rounds;
+mod share;
 mod single;
 pub(crate) mod stages;
 mod transaction;
@@ -79,7 +79,7 @@ fn forward_in_turn(
     held: &Held<'_>,
 ) -> Option<Flow> {
     if row.command.flags.has(flag::PUBSUB) && !context.client.is_peer() {
-        match messages::place(context, row, args) {
+        match messages::place(context, row) {
             Placement::Here => return None,
             Placement::Later => return Some(Flow::Contended),
             Placement::AsUsual => {}

@@ -1,8 +1,13 @@
 //! Functions shared by SCAN, HSCAN, SSCAN and ZSCAN: cursors, options, replies.
+//!
+//! A position in a table is valid only under the seed of the hash function that has ordered it. Members with a `cluster-secret`
+//! share their seed. Any other marks its cursors, and a scan whose cursor does not fit the node begins again.
 
 use super::error::{self, CmdError};
 use super::parse::{self, is, operand};
 use super::reply;
+use crate::state::State;
+use crate::store::hasher;
 use crate::store::types::listpack::Element;
 use crate::text::glob::Glob;
 use crate::text::number::parse_u64_as_c;
@@ -18,15 +23,72 @@ pub(crate) const MARKS: u64 = 0xFFF << 40;
 pub(crate) const RESTARTED: u64 = 1 << 52;
 /// The bits of the partition and the position in it.
 pub(crate) const POSITION: u64 = (1 << 40) - 1;
+/// The bits of the position in a table.
+pub(crate) const IN_TABLE: u64 = (1 << 32) - 1;
 
 /// The [`MARKS`] for a database that has had so many `moves`.
 pub(crate) fn mark(moves: u64) -> u64 {
     if moves == 0 { 0 } else { (1 + moves % 0xFFF) << 40 }
 }
 
-/// Upper bits, chosen by `hash`, that make a cursor [outdated](is_outdated) after so many `moves`.
-pub(crate) fn other_mark(moves: u64, hash: u64) -> u64 {
-    RESTARTED | mark(moves % 0xFFF + 1 + hash % 0xFFE)
+/// A part of a SCAN whose cursors have a mark of their own. Where that does not fit, they are [outdated](is_outdated).
+#[derive(Clone, Copy)]
+pub(crate) enum Stage {
+    /// The keys of one node's partitions.
+    Share,
+    /// The keys that upstream servers have for these.
+    ShareUpstream,
+    /// The keys that upstream servers have for all nodes.
+    Upstream,
+}
+
+/// A number that increases whenever a partition gets a new primary.
+pub(crate) fn placement(state: &State) -> u64 {
+    state.cluster.local_map().partitions.iter().map(|assignment| assignment.epoch).sum()
+}
+
+/// The upper bits of the cursors in a `stage`. They change with the [`placement`].
+pub(crate) fn stage_mark(state: &State, db: usize, stage: Stage) -> u64 {
+    RESTARTED | other_mark(state.keyspace.moves(db), stage as u64, placement(state))
+}
+
+/// The [`MARKS`] of a SCAN cursor within `partition`, if no other process could go on there. They follow from the partition's
+/// epoch, as each has one primary. A random number would not do: so few bits would be those of another node too often.
+pub(crate) fn private_mark(state: &State, db: usize, partition: u8) -> Option<u64> {
+    private_order(state)?;
+    let map = state.cluster.local_map();
+    let assignment = map.partitions.get(usize::from(partition))?;
+    // A new primary serves a moment before its map says so.
+    let epoch = assignment.epoch + u64::from(assignment.primary() != Some(state.cluster.me()));
+    Some(other_mark(state.keyspace.moves(db), Stage::Upstream as u64 + 1, epoch))
+}
+
+/// Whether a SCAN `cursor` has the present [`private_mark`].
+pub(crate) fn is_private(state: &State, db: usize, cursor: u64) -> bool {
+    partition_at(cursor).and_then(|partition| private_mark(state, db, partition)) == Some(cursor & MARKS)
+}
+
+/// [`MARKS`] that differ from the [`mark`] for so many `moves`, for each `kind` of four, and for values of `version` that are less than
+/// 1023 apart. They are scattered, so that a few further moves do not lead to them.
+fn other_mark(moves: u64, kind: u64, version: u64) -> u64 {
+    debug_assert!(kind < 4);
+    mark(moves % 0xFFF + 1 + kind + 4 * ((version % 1023 * 389 + 511) % 1023))
+}
+
+/// See [`hasher::private_order`]. The cursors of a lone node need no mark, and stay as short as those of Redis.
+fn private_order(state: &State) -> Option<u64> {
+    hasher::private_order().filter(|_| state.cluster.is_on())
+}
+
+/// Continues the scan of one table at a client's `cursor`, and returns the next one. `scan` takes and returns positions.
+pub(crate) fn in_table(state: &State, cursor: u64, scan: impl FnOnce(u64) -> u64) -> u64 {
+    // Twenty bits, so that the cursor fits into a double.
+    let order = private_order(state).map_or(0, |order| 1 + order % 0xF_FFFF) << 32;
+    let is_valid = cursor & !IN_TABLE == order || !state.cluster.is_on();
+    match scan(if is_valid { cursor & !order } else { 0 }) {
+        0 => 0,
+        position => order | position,
+    }
 }
 
 /// Whether a scan has to begin again, as its `cursor` was not made under this `mark`.
@@ -141,5 +203,24 @@ impl Reply {
         out.bulk(next);
         out.array(self.len);
         out.append(&mut self.elements);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn marks_of_different_kinds_and_versions_differ_and_are_outdated_elsewhere() {
+        for moves in [0, 1, 0xFFE, 0xFFF, 70_000] {
+            let marks: BTreeSet<u64> = (0..4)
+                .flat_map(|kind| (5..5 + 1023).map(move |version| other_mark(moves, kind, version)))
+                .collect();
+            assert_eq!(marks.len(), 4 * 1023);
+            assert!(
+                marks.iter().all(|other| other & !MARKS == 0 && is_outdated(RESTARTED | other, mark(moves)))
+            );
+        }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! It comes from `cluster-secret`, and must outlast that. So after a rotation it is a shared setting, for nodes that join
 //! later, and each member has it in a file, as it loads its keys before it reads the map.
+//!
+//! Without a secret, each process has a seed of its own, as a node hashes keys before it knows of any cluster. Its cursors
+//! then say so, and a scan begins again at another node (`engine/scan.rs`).
 
 use crate::cluster::consensus;
 use crate::cluster::key::Key;

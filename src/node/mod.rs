@@ -588,7 +588,6 @@ fn run_worker(
 fn start_duties(worker: &Rc<Worker>, host: Arc<Host>) {
     spawn_local(edits::run(worker.clone(), host));
     spawn_local(crate::broadcast::key_counts::run(worker.clone()));
-    spawn_local(crate::broadcast::aware::run(worker.clone()));
     spawn_local(crate::broadcast::load::run(worker.clone()));
     spawn_local(eviction::run(worker.clone()));
     spawn_local(sentinel::run(worker.clone()));

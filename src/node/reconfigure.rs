@@ -74,6 +74,7 @@ fn carry_out(state: &State, change: &ConfigChange, listeners: &Listeners) -> Res
         (id::PORT, "Unable to listen on this port. Check server logs."),
         (id::TLS_PORT, "Unable to listen on this port. Check server logs."),
         (id::SENTINEL_PORT, "Unable to listen on this port. Check server logs."),
+        (id::CLUSTER_CLIENT_PORT, "Unable to listen on this port. Check server logs."),
         (id::STATE_SERVER_PORT, "Unable to listen on this port. Check server logs."),
         (id::ADMIN_PORT, "Unable to listen on this port. Check server logs."),
         (id::BIND, "Failed to bind to specified addresses."),

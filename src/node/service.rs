@@ -179,6 +179,7 @@ pub fn announce(node: &super::Node) {
         ("memcached over TLS", id::MEMCACHED_TLS_PORT, "openssl s_client -connect HOST:PORT"),
         ("HTTP", id::ADMIN_PORT, "curl http://HOST:PORT/health/ready"),
         ("Sentinel", id::SENTINEL_PORT, "redis-cli -h HOST -p PORT sentinel masters"),
+        ("RESP for cluster-aware clients", id::CLUSTER_CLIENT_PORT, "redis-cli -c -h HOST -p PORT ping"),
         ("State Server", id::STATE_SERVER_PORT, "nc -vz HOST PORT"),
     ] {
         let addresses = node.listeners.addresses(directive);

@@ -171,7 +171,7 @@ fn bind(config: &Config, port: u16) -> Result<Vec<Socket>, Unavailable> {
 /// Whether the ports of caches need TLS: a node that has turned off its plain port in favour of TLS gets no other.
 fn is_encrypted(config: &Config, protocol: Protocol) -> bool {
     let is_on = |port| config.int(port) != 0;
-    let is_only_tls = !is_on(id::PORT) && is_on(id::TLS_PORT);
+    let is_only_tls = config.is_only_tls();
     match protocol {
         Protocol::Resp => is_only_tls,
         Protocol::Memcache => !is_on(id::MEMCACHED_PORT) && (is_only_tls || is_on(id::MEMCACHED_TLS_PORT)),

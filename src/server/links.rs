@@ -3,7 +3,7 @@
 //! A link stays on one worker.
 
 use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, aware, gathering, load, monitor, settings, subscriptions, survey, uplink};
+use crate::broadcast::{awaited, gathering, load, monitor, settings, subscriptions, survey, uplink};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{self, Bundle, Frame, Handler, Link, Sender};
 use crate::cluster::metadata::NodeId;
@@ -91,7 +91,6 @@ impl Handler for Receiver {
         match frame.kind {
             kind::REPLICATION => Applier::take(&self.applier, sender, frame),
             kind::KEY_COUNTS => crate::broadcast::key_counts::learn(&self.worker.state, &frame.payload),
-            kind::AWARE_CLIENTS => aware::learn(&self.worker.state, self.node, sender, &frame),
             kind::IMPORT => crate::broadcast::import::learn(&self.worker.state, &frame.payload),
             kind::LOAD => load::learn(&self.worker.state, self.node, &frame.payload),
             kind::DEMAND => gathering::learn(&self.worker.state, &frame.payload),

@@ -14,6 +14,8 @@ use crate::connection::{Batches, Connection, cut_off};
 use crate::engine::admit::permission::certified_user;
 use crate::engine::admit::users;
 use crate::engine::client::{Client, Login};
+use crate::engine::place::redirect::acts_as_shard;
+use crate::engine::scan;
 use crate::os::{self, AsyncLocalListener, AsyncLocalStream, LocalStream};
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag};
@@ -77,12 +79,15 @@ enum Role {
     Cache,
     /// It has only the commands of a Redis Sentinel.
     Sentinel,
+    /// One shard of a Redis Cluster. Its port has TLS while the node has no plain `port`.
+    Shard,
     /// ASP.NET's State Server, whose requests are translated to RESP.
     StateServer,
 }
 
 impl Service {
     pub(crate) const SENTINEL: Service = Service { role: Role::Sentinel, ..Service::plain(Protocol::Resp) };
+    pub(crate) const SHARD: Service = Service { role: Role::Shard, ..Service::plain(Protocol::Resp) };
 
     pub(crate) const fn plain(protocol: Protocol) -> Service {
         Service { protocol, is_encrypted: false, role: Role::Cache, db: 0 }
@@ -189,7 +194,9 @@ pub(crate) fn receive(batches: &Rc<Batches>, listeners: &Arc<Listeners>, arrival
                 {
                     serve(batches, protocol, seat, Stream::Pipe(pipe), client);
                 }
-            } else if service.is_encrypted {
+            } else if service.is_encrypted
+                || (service.role == Role::Shard && batches.worker.state.config.is_only_tls())
+            {
                 let listeners = Arc::clone(listeners);
                 let arrival = agree(Rc::clone(batches), service, seat, listeners, stream, peer, local);
                 drop(spawn_local(arrival));
@@ -338,6 +345,10 @@ fn admit(
     let mut client = new_client(state, protocol, &shared, names);
     shared.first_db.store(service.db, Ordering::Relaxed);
     client.select(service.db);
+    shared.set_flag(client_flag::CLUSTER_CLIENT, service.role == Role::Shard);
+    if acts_as_shard(state, &shared) {
+        shared.placement.store(scan::placement(state), Ordering::Relaxed);
+    }
     serve(batches, protocol, seat, stream, client);
     Some(shared)
 }

@@ -28,12 +28,13 @@ use tokio::task::JoinHandle;
 
 /// The ports: the directive of each, and what the workers offer there. They are opened in this order, so that a client
 /// which can connect to `port` can rely on the others, too.
-const PORTS: [(Id, Option<Service>); 7] = [
+const PORTS: [(Id, Option<Service>); 8] = [
     (id::ADMIN_PORT, None),
     (id::MEMCACHED_TLS_PORT, Some(Service::encrypted(Protocol::Memcache))),
     (id::MEMCACHED_PORT, Some(Service::plain(Protocol::Memcache))),
     (id::STATE_SERVER_PORT, Some(Service::state_server(0))),
     (id::SENTINEL_PORT, Some(Service::SENTINEL)),
+    (id::CLUSTER_CLIENT_PORT, Some(Service::SHARD)),
     (id::TLS_PORT, Some(Service::encrypted(Protocol::Resp))),
     (id::PORT, Some(Service::plain(Protocol::Resp))),
 ];

@@ -132,14 +132,8 @@ pub(crate) mod client_flag {
     pub(crate) const RELIES_ON_MESSAGES: u32 = 1 << 30;
     /// It may lack a message, and is being closed.
     pub(crate) const HAS_GAP: u32 = 1 << 29;
-    /// Has asked for the slots as cluster-aware clients do.
-    pub(crate) const ASKED_FOR_SLOTS: u32 = 1 << 16;
-    /// Is taken for the first connection to this node of a client that has just asked for the slots.
-    pub(crate) const EXPECTED: u32 = 1 << 14;
-    /// One of its first commands was PING.
-    pub(crate) const GREETS_WITH_PING: u32 = 1 << 17;
-    /// Its client subscribes to key events at every primary, so it hears only those of this node's keys.
-    pub(crate) const HEARS_SHARE: u32 = 1 << 15;
+    /// Connected to `cluster-client-port`.
+    pub(crate) const CLUSTER_CLIENT: u32 = 1 << 15;
     /// Has gone while this node had no lease, so its requests could undo its newer writes at another node. They are not begun or
     /// retried. Also set if it has timed out and sent only reads, and for a provisional session that is not confirmed.
     pub(crate) const GAVE_UP: u32 = 1 << 23;
@@ -207,9 +201,8 @@ pub struct ClientShared {
     pub(crate) db: AtomicUsize,
     /// See [`ClientShared::first_db`].
     pub(crate) first_db: AtomicUsize,
-    /// How many of its requests were sampled, and how many of these were for other nodes' slots.
-    pub(crate) sampled: AtomicU32,
-    pub(crate) foreign: AtomicU32,
+    /// If it is redirected, the placement of partitions when it connected or last began a scan: see `engine/place/share.rs`.
+    pub(crate) placement: AtomicU64,
     /// The number of its last command.
     pub(crate) command: AtomicUsize,
     /// Whether pushes are encoded as RESP3.
@@ -497,8 +490,7 @@ impl Clients {
             assumptions: Mutex::default(),
             db: AtomicUsize::new(0),
             first_db: AtomicUsize::new(0),
-            sampled: AtomicU32::new(0),
-            foreign: AtomicU32::new(0),
+            placement: AtomicU64::new(0),
             command: AtomicUsize::new(usize::MAX),
             resp3: AtomicBool::new(false),
             flags: AtomicU32::new(0),

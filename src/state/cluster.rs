@@ -7,7 +7,6 @@
 pub(crate) mod activity;
 pub(crate) mod announced;
 pub(crate) mod awaited;
-pub(crate) mod aware;
 pub(crate) mod borrowed;
 pub(crate) mod busy;
 pub(crate) mod clocks;
@@ -164,10 +163,6 @@ pub struct Cluster {
     pub(crate) contact: Contact,
     /// How its attempts to connect to them have gone.
     pub(crate) dialing: dialing::Dialing,
-    /// The clients that have asked any node for the slots.
-    pub(crate) aware_clients: Mutex<aware::AwareClients>,
-    /// The addresses of which the log has said that their clients are guessed to be cluster-aware.
-    pub(crate) guessed_addresses: Mutex<std::collections::BTreeSet<String>>,
     /// The clients that use this node as a sentinel.
     pub(crate) sentinel_clients: sentinel::RecentClients,
     /// For CLUSTER STATUS: the nodes whose disks the partitions of this one wait for, a line each.

@@ -18,10 +18,12 @@ const PI: [u64; 4] =
 const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
 
 static SHARED: Mutex<Option<[u64; 4]>> = Mutex::new(None);
-static SEED: LazyLock<Seed> = LazyLock::new(|| {
-    let random = || [0_u8, 1, 2, 3].map(|word| ahash::RandomState::new().hash_one(word));
-    Seed::new(given_seed().unwrap_or_else(random))
+static USED: LazyLock<[u64; 4]> = LazyLock::new(|| {
+    given_seed().unwrap_or_else(|| [0_u8, 1, 2, 3].map(|word| ahash::RandomState::new().hash_one(word)))
 });
+static SEED: LazyLock<Seed> = LazyLock::new(|| Seed::new(*USED));
+/// It must tell nothing of the seed, as clients see it.
+static PROCESS: LazyLock<u64> = LazyLock::new(|| ahash::RandomState::new().hash_one(0_u8));
 
 /// Sets the hash seed of this process. Has no effect once anything has been hashed.
 pub fn seed(seed: [u64; 4]) {
@@ -31,6 +33,13 @@ pub fn seed(seed: [u64; 4]) {
 /// The seed that was last [set](seed).
 pub fn given_seed() -> Option<[u64; 4]> {
     *SHARED.lock()
+}
+
+/// A random number that stands for the order of this process's tables; `None` if it uses the seed that was [set](seed),
+/// and so has the order of the other nodes.
+pub fn private_order() -> Option<u64> {
+    let used = *USED;
+    (given_seed() != Some(used)).then(|| *PROCESS)
 }
 
 /// The hash by which a [`Table`](super::table::Table) files `key`.

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 /// What a link names that belongs to no worker.
 const NO_WORKER: u16 = u16::MAX;
 
-/// The kinds of frames on data links.
+/// The kinds of frames on data links. Nodes of 0.4.0 also send 0xc7, and do not mind that it is refused.
 pub mod kind {
     /// A request to be answered by the node that serves its keys.
     pub const FORWARD: u8 = 0x80;
@@ -42,8 +42,6 @@ pub mod kind {
     pub const CANCEL: u8 = 0x43;
     /// How many keys the sender's partitions have.
     pub const KEY_COUNTS: u8 = 0x9a;
-    /// What the sender knows of cluster-aware clients; answered once it is taken in.
-    pub const AWARE_CLIENTS: u8 = 0xc7;
     /// How the import is going, and how to log in at its source.
     pub const IMPORT: u8 = 0xa8;
     /// How full and how busy the sender is.

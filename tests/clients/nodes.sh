@@ -98,22 +98,25 @@ two_proxies() {
 # Whether the node on this port knows that all three have their share, and that nothing moves any more.
 has_settled() { # port
     [[ $(redis-cli -p "$1" cluster status) == *'of '[23]' copies each ('[23]' possible now); 0 with fewer, 0 moving'* ]] &&
-        [ "$(redis-cli -p "$1" cluster nodes | grep -c 'connected [0-9]')" = 3 ]
+        [ "$(redis-cli -p "$1" cluster status | grep -cE ' up +[1-9]')" = 3 ]
 }
 
 # No suite is about the time of a failover: with the longest lease, a busy machine gets no node taken for dead.
 three_nodes() { # sharded: yes|no, [lease in ms]
-    local ports=() memcached_ports=() directives n port
+    local ports=() memcached_ports=() spare_ports=() directives n port
     read -ra directives <<<"${DIRECTIVES:-}"
     for n in 0 1 2; do
         ports+=("$(free_port)")
         memcached_ports+=("$(free_port)")
+        spare_ports+=("$(free_port)")
         serve "node$n" "$SHOAL" --bind 127.0.0.1 --port "${ports[n]}" --memcached-port "${memcached_ports[n]}" \
             --cluster-port "$(free_port)" --workers 1 --cluster-lease-time "${2:-5000}" --sharded "$1" \
             ${ports[1]:+--join "127.0.0.1:${ports[0]}"} "${directives[@]}"
         eventually listens "${ports[n]}" || return
     done
     export PORTS="${ports[*]}" CLUSTER_PORTS="${ports[*]}" MEMCACHED_PORTS="${memcached_ports[*]}"
+    # For suites that set cluster-client-port.
+    export SPARE_PORTS="${spare_ports[*]}"
     for port in "${ports[@]}"; do
         eventually has_settled "$port" || return
     done

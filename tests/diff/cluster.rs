@@ -95,7 +95,7 @@ pub fn three_nodes(binary: &Path) -> io::Result<Vec<Server>> {
     for node in &nodes {
         let mut client = node.connect();
         while !(client.line("CLUSTER STATUS")?.to_string().contains("left to do: nothing")
-            && client.line("CLUSTER SHARDS")?.items().len() >= 3)
+            && client.line("CLUSTER PARTITIONS")?.items().len() >= 3)
         {
             assert!(Instant::now() < deadline, "the cluster does not settle");
             std::thread::sleep(Duration::from_millis(50));

@@ -152,6 +152,39 @@ fn searches_are_complete_and_ranked_during_an_upgrade() {
     assert_eq!(says(&cluster.nodes[0], "FT.SEARCH notes sock NOCONTENT LIMIT 0 2"), r#"[:200 "199" "198"]"#);
 }
 
+/// The older nodes report each client that asks them for the slots, and have no `cluster-client-port`.
+#[test]
+fn listings_are_complete_beside_nodes_that_guess_at_their_clients() {
+    const KEYS: usize = 3000;
+    let Some(previous) = previous() else { return };
+    let (seats, port) = ([(); 3].map(|()| Seat::new()), free_port().expect("a free port").to_string());
+    let nodes = vec![
+        seats[0].start_with(&previous, &seats[0], &[]),
+        seats[1].start_with(Path::new(BINARY), &seats[0], &["--cluster-client-port", &port]),
+        seats[2].start_with(&previous, &seats[0], &[]),
+    ];
+    let cluster = Cluster { nodes };
+    cluster.settle(3);
+    let [mut asker, mut new, mut old] = [0, 1, 2].map(|at| cluster.nodes[at].connect());
+    assert_eq!(pipeline(&mut new, (0..KEYS).map(|number| format!("SET k{number} 1"))), ["+OK"; KEYS]);
+    for client in [&mut asker, &mut new] {
+        assert_eq!(pipeline(client, ["CLIENT SETINFO LIB-NAME redis-py"]), ["+OK"]);
+    }
+    assert!(asker.line("CLUSTER SLOTS").expect("a reply").items().len() >= 3);
+    assert_eq!(new.line("CLUSTER SLOTS").expect("a reply").items().len(), 1);
+    for client in [&mut new, &mut old] {
+        let (mut cursor, mut count) = ("0".to_string(), 0);
+        for _ in 0..KEYS {
+            let reply = client.line(&format!("SCAN {cursor}")).expect("a reply");
+            (cursor, count) = (text(&reply.items()[0]), count + reply.items()[1].items().len());
+            if cursor == "0" {
+                break;
+            }
+        }
+        assert_eq!((cursor.as_str(), count), ("0", KEYS));
+    }
+}
+
 /// A node of each release returns with an outdated log. All nodes have all partitions, so each can serve what it was sent.
 #[test]
 fn both_releases_catch_each_other_up() {

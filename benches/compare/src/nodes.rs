@@ -226,7 +226,7 @@ impl Cluster {
     pub fn holders(&self) -> Result<Vec<Vec<u16>>, Failure> {
         let mut answer = Err(io::Error::other("no node answers"));
         for node in self.nodes.iter().filter(|node| node.server.is_some()) {
-            answer = Client::connect(node.addr()).and_then(|mut client| client.line("CLUSTER SHARDS"));
+            answer = Client::connect(node.addr()).and_then(|mut client| client.line("CLUSTER PARTITIONS"));
             if answer.is_ok() {
                 break;
             }

@@ -17,7 +17,7 @@ shoal-gateway: {{ include "shoal.name" . }}
 {{- range $name := keys .Values.gateway.config -}}
   {{- if hasKey $directives $name }}{{ fail (printf "remove gateway.config.%s: the chart sets it" $name) }}{{ end -}}
 {{- end -}}
-{{- $inherited := pick .Values.config "sentinel-port" "state-server-port" "log-format" "log-timestamp-format" -}}
+{{- $inherited := pick .Values.config "sentinel-port" "cluster-client-port" "state-server-port" "log-format" "log-timestamp-format" -}}
 {{- include "shoal.directives" (mergeOverwrite $inherited .Values.gateway.config) | trim }}
 {{- include "shoal.directives" $directives }}
 {{ end }}

@@ -25,7 +25,7 @@ app.kubernetes.io/name: {{ include "shoal.name" . }}
 {{- if .Values.tls.enabled -}}
   {{- $ports = merge $ports (dict "resp-tls" 6380 "memcached-tls" 11443) -}}
 {{- end -}}
-{{- range $name := list "sentinel" "state-server" -}}
+{{- range $name := list "sentinel" "cluster-client" "state-server" -}}
   {{- with get $.Values.config (printf "%s-port" $name) | int }}{{ $_ := set $ports $name . }}{{ end -}}
 {{- end -}}
 {{- range $cache := values .Values.caches | compact -}}

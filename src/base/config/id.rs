@@ -186,9 +186,7 @@ pub const REDIRECT: Id = Id::of("redirect");
 pub const UNKNOWN_OUTCOME: Id = Id::of("unknown-outcome");
 pub const CLUSTER_VIEW: Id = Id::of("cluster-view");
 #[doc(hidden)]
-pub const CLUSTER_MAP: Id = Id::of("cluster-map");
-#[doc(hidden)]
-pub const CLUSTER_DETECT_CLIENTS: Id = Id::of("cluster-detect-clients");
+pub const CLUSTER_CLIENT_PORT: Id = Id::of("cluster-client-port");
 pub const ACK: Id = Id::of("ack");
 #[doc(hidden)]
 pub const READ_FROM: Id = Id::of("read-from");

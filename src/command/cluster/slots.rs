@@ -185,11 +185,17 @@ pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         scan::Reply::new(out).send_with(out, next.as_bytes());
         Ok(())
     };
-    if &args[1] == b"0" {
+    let (state, db, due_ms) = (cx.state, cx.keys.db, cx.keys.due_ms);
+    let mark = if state.cluster.is_on() { 1 + state.keyspace.moves(db) } else { 0 };
+    let cursor_at = |slot, cursor| format_cursor(mark, slot, cursor);
+    let resumed =
+        (&args[1] != b"0").then(|| parse_cursor(&args[1]).ok_or(CmdError::new("ERR Invalid cursor")));
+    // If keys have moved between partitions, it may have passed their new one.
+    let Some((_, first, cursor)) = resumed.transpose()?.filter(|(made, ..)| *made == 0 || *made == mark)
+    else {
         let first = wanted_slot.or(of_pattern).unwrap_or(0);
         return nothing(cx.out, &if is_void { "0".to_string() } else { cursor_at(first, 0) });
-    }
-    let (first, cursor) = parse_cursor(&args[1]).ok_or(CmdError::new("ERR Invalid cursor"))?;
+    };
     if wanted_slot.is_some_and(|wanted| wanted != first) {
         return Err(CmdError::new("ERR Cursor slot mismatch with SLOT argument"));
     }
@@ -201,7 +207,6 @@ pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let only = wanted_slot.or(of_pattern);
     let number = partition_of_slot(first);
     let end = only.map_or((u16::from(number) + 1) * SLOTS_PER_PARTITION, |only| only + 1);
-    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut reply = scan::Reply::new(cx.out);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     // That is where the cursor has led the request.
@@ -214,14 +219,16 @@ pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         home.filter(|_| is_unsharded).unwrap_or(number),
     );
     let cursor = cx.keys.with_partition(number, |partition| {
-        partition.dbs[db].scan(cursor, options.count, |entry| {
-            let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));
-            if !wanted || !options.accepts(entry.key()) || !is_covered(slot_of(entry)) {
-            } else if entry.is_expired(due_ms) {
-                expired.push(entry.key().into());
-            } else {
-                reply.push(Element::Str(entry.key()));
-            }
+        scan::in_table(state, cursor, |at| {
+            partition.dbs[db].scan(at, options.count, |entry| {
+                let wanted = wanted_type.is_none_or(|name| is(name, entry.type_name()));
+                if !wanted || !options.accepts(entry.key()) || !is_covered(slot_of(entry)) {
+                } else if entry.is_expired(due_ms) {
+                    expired.push(entry.key().into());
+                } else {
+                    reply.push(Element::Str(entry.key()));
+                }
+            })
         })
     });
     expired.drain(..).for_each(|key| cx.keys.reap(number, &key));
@@ -234,21 +241,20 @@ pub(crate) fn clusterscan(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Parses `mark-{name of the slot}-cursor` into the slot and the cursor within its partition. The mark is
-/// ignored: it would identify a node's hash tables, but if these differ between nodes, SCAN cursors are not
-/// valid on other nodes either.
-fn parse_cursor(text: &[u8]) -> Option<(u16, u64)> {
-    let mut parts = text.splitn(3, |byte| *byte == b'-').skip(1);
-    let (name, cursor) = (parts.next()?, parts.next()?);
-    Some((slot(name), scan::cursor(cursor).ok()?))
+/// Parses `mark-{name of the slot}-cursor` into the mark, the slot and the cursor within its partition. The mark tells how
+/// often keys had moved between partitions; 0 tells nothing.
+fn parse_cursor(text: &[u8]) -> Option<(u64, u16, u64)> {
+    let mut parts = text.splitn(3, |byte| *byte == b'-');
+    let (mark, name, cursor) = (parts.next()?, parts.next()?, parts.next()?);
+    Some((scan::cursor(mark).unwrap_or(0), slot(name), scan::cursor(cursor).ok()?))
 }
 
 /// Formats the cursor of a scan that has reached a slot.
-fn cursor_at(wanted: u16, cursor: u64) -> String {
+fn format_cursor(mark: u64, wanted: u16, cursor: u64) -> String {
     // Among the first 200,000 or so numbers there is a name for every slot.
     let mut digits = itoa::Buffer::new();
     let name = (0u32..).find(|number| slot(digits.format(*number).as_bytes()) == wanted);
-    format!("0-{{{}}}-{cursor}", name.expect("numbers have all slots"))
+    format!("{mark}-{{{}}}-{cursor}", name.expect("numbers have all slots"))
 }
 
 #[cfg(test)]
@@ -258,9 +264,9 @@ mod tests {
     #[test]
     fn cursors_name_their_slot() {
         for wanted in [0, 1, 63, 64, 5000, SLOTS - 1] {
-            assert_eq!(parse_cursor(cursor_at(wanted, 77).as_bytes()), Some((wanted, 77)));
+            assert_eq!(parse_cursor(format_cursor(3, wanted, 77).as_bytes()), Some((3, wanted, 77)));
         }
-        assert_eq!(parse_cursor(b"0-{06S}-0"), Some((0, 0)));
+        assert_eq!(parse_cursor(b"0-{06S}-0"), Some((0, 0, 0)));
         for bad in ["", "1", "0-", "0-{0}", "abc-def-ghi", "0-{0}-x", "0-{0}-"] {
             assert_eq!(parse_cursor(bad.as_bytes()), None, "{bad}");
         }

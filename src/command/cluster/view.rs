@@ -256,7 +256,7 @@ fn own_address(cx: &Cx) -> (String, i64) {
     let is_tls = cx.client.shared.has_flag(client_flag::TLS);
     let announced = if is_tls { id::CLUSTER_ANNOUNCE_TLS_PORT } else { id::CLUSTER_ANNOUNCE_PORT };
     let port = match config.int(announced) {
-        0 if [client_flag::SENTINEL, client_flag::EMBEDDED]
+        0 if [client_flag::SENTINEL, client_flag::CLUSTER_CLIENT, client_flag::EMBEDDED]
             .into_iter()
             .any(|flag| cx.client.shared.has_flag(flag)) =>
         {

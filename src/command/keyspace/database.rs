@@ -10,11 +10,9 @@ use crate::config::id;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
-use crate::engine::place::aware;
-use crate::engine::place::redirect::is_redirected;
 use crate::engine::place::rounds::{Round, change_here};
 use crate::engine::record::report::is_nested;
-use crate::engine::scan;
+use crate::engine::scan::{self, Stage};
 use crate::engine::table::command::{
     Command, Cx, Databases, Flags, Group, Merge, Spread, category, command, flag, flags,
 };
@@ -372,11 +370,9 @@ fn scan_query(state: &State, client: &Client, args: Args) -> Option<Query> {
     Scan::parse(args).ok()?.upstream(state, client)?.1
 }
 
-/// Whether a SCAN is for this node's share of the keys, and whether it skips other nodes for that or any other reason.
-pub(super) fn scan_scope(state: &State, client: &Client) -> (bool, bool) {
-    let is_for_share = client.request.is_for_share && !client.is_peer() && !is_nested(client);
-    // A cluster-aware client scans every node separately.
-    (is_for_share, is_for_share || is_redirected(state, client))
+/// Whether a SCAN covers only this node's share of the keys: see `place/share.rs`.
+pub(super) fn is_for_share(client: &Client) -> bool {
+    client.request.is_for_share && !client.is_peer() && !is_nested(client)
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [KEEPSTALE] [LOCAL]
@@ -392,9 +388,10 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     }
     let Scan { mut cursor, options, wanted_type, ends_stale, .. } = request;
     let range = partitions(&cx.state.keyspace.sharding(), cx.keys.db, options.pattern());
-    let (is_for_share, is_alone) = scan_scope(cx.state, cx.client);
-    let share_mark = is_for_share.then(|| share_mark.unwrap_or_else(|| aware::share_marks(cx.state)[0]));
-    if is_for_share {
+    let (state, db, is_alone) = (cx.state, cx.keys.db, is_for_share(cx.client));
+    let present_mark = || scan::stage_mark(state, db, Stage::Share);
+    let share_mark = is_alone.then(|| share_mark.unwrap_or_else(present_mark));
+    if is_alone {
         // With some upper bit set, a walk that cannot enter the first partition does not look finished.
         let mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
         cursor = (cursor & scan::POSITION) | if mark == 0 { scan::RESTARTED } else { mark };
@@ -413,7 +410,9 @@ fn scan_(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     };
     let next =
         walk_partitions(cx, cursor, walk, scan_one, |entry: &Entry| reply.push(Element::Str(entry.key())));
-    reply.send(cx.out, share_mark.filter(|_| next != 0).map_or(next, |mark| mark | (next & scan::POSITION)));
+    // If a partition has left during the last call, the scan goes on, and then over all keys.
+    let share_mark = share_mark.filter(|mark| next != 0 || *mark != present_mark());
+    reply.send(cx.out, share_mark.map_or(next, |mark| mark | (next & scan::POSITION)));
     Ok(())
 }
 
@@ -422,7 +421,7 @@ pub(crate) struct Walk<'a> {
     pub(crate) range: RangeInclusive<u8>,
     /// About how many steps it takes.
     pub(crate) count: usize,
-    /// Whether it skips the partitions of other nodes.
+    /// Whether it skips the partitions of other nodes. The caller must then see to it that no other node gets its cursors.
     pub(crate) is_alone: bool,
     /// Whether the scan would have listed a stale value, which then ends. Its cursors must be those of [`Db::scan`].
     pub(crate) lists_stale: Option<&'a dyn Fn(&Entry) -> bool>,
@@ -453,6 +452,14 @@ pub(crate) fn walk_partitions(
     mut found: impl FnMut(&Entry),
 ) -> u64 {
     let mut mark = scan::mark(cx.state.keyspace.moves(cx.keys.db));
+    let (state, db, due_ms) = (cx.state, cx.keys.db, cx.keys.due_ms);
+    let private_mark = |partition| scan::private_mark(state, db, partition).filter(|_| !is_alone);
+    let cursor = match scan::partition_at(cursor).and_then(private_mark) {
+        Some(private) if cursor & scan::MARKS == private => (cursor & !scan::MARKS) | mark,
+        // The position is one in the table of another node.
+        Some(_) => cursor & !scan::IN_TABLE,
+        None => cursor,
+    };
     let is_outdated = scan::is_outdated(cursor, mark);
     if is_outdated || cursor & scan::RESTARTED != 0 {
         if mark != 0 {
@@ -468,7 +475,6 @@ pub(crate) fn walk_partitions(
     if partition < usize::from(*range.start()) {
         (partition, cursor) = (usize::from(*range.start()), 0);
     }
-    let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let (mut left, mut went_on) = (count, false);
     let mut expired: Vec<Box<[u8]>> = Vec::new();
     while left > 0 && partition <= usize::from(*range.end()) {
@@ -503,8 +509,16 @@ pub(crate) fn walk_partitions(
         }
         partition += usize::from(cursor == 0);
     }
-    let done = partition > usize::from(*range.end());
-    if done { 0 } else { mark | (partition as u64) << 32 | cursor }
+    if partition > usize::from(*range.end()) {
+        return 0;
+    }
+    let mark = match private_mark(partition as u8).filter(|_| cursor != 0) {
+        // While no keys have moved, only this bit makes other nodes look at the marks.
+        Some(private) if mark & scan::MARKS == 0 => private | scan::RESTARTED,
+        Some(private) => private | (mark & scan::RESTARTED),
+        None => mark,
+    };
+    mark | (partition as u64) << 32 | cursor
 }
 
 /// RANDOMKEY

@@ -6,8 +6,7 @@
 
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
-use crate::engine::place::aware;
-use crate::engine::scan;
+use crate::engine::scan::{self, Stage};
 use crate::engine::table::command::Cx;
 use crate::engine::table::needs::partitions;
 use crate::ordered::VecSet;
@@ -79,20 +78,19 @@ impl Step {
     pub(super) fn at(state: &State, client: &Client, cursor: u64, pattern: Option<&[u8]>) -> Option<Step> {
         let db = Some(client.db).filter(|db| state.is_warming(*db))?;
         let (moves, upper) = (state.keyspace.moves(db), cursor & !scan::POSITION);
-        let (is_for_share, is_alone) = super::database::scan_scope(state, client);
+        let is_for_share = super::database::is_for_share(client);
         let range = partitions(&state.keyspace.sharding(), db, pattern);
+        let mark_of = |stage| scan::stage_mark(state, db, stage);
         let (mark, is_past) = if is_for_share {
-            let [own, upstream] = aware::share_marks(state);
-            (upstream, upper == own)
+            (mark_of(Stage::ShareUpstream), upper == mark_of(Stage::Share))
         } else {
-            let map = state.cluster.local_map();
-            let primaries = range.clone().flat_map(|at| map.primary(at).unwrap_or_default().to_le_bytes());
-            let mark = scan::other_mark(moves, xxhash_rust::xxh3::xxh3_64(&Vec::from_iter(primaries)));
-            (mark, cursor != 0 && !scan::is_outdated(cursor, scan::mark(moves)))
+            let is_valid =
+                !scan::is_outdated(cursor, scan::mark(moves)) || scan::is_private(state, db, cursor);
+            (mark_of(Stage::Upstream), cursor != 0 && is_valid)
         };
         let resumed = scan::partition_at(cursor).filter(|at| upper == mark && range.contains(at));
         let (partition, bookmark) = resumed.map_or((*range.start(), 0), |at| (at, cursor as u32));
-        let is_alone = is_alone || !state.cluster.is_on();
+        let is_alone = is_for_share || !state.cluster.is_on();
         (!is_past).then_some(Step { db, mark, range, partition, bookmark, is_alone })
     }
 

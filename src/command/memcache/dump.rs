@@ -69,9 +69,11 @@ fn go_on(
         if !guard.is_led() || guard.is_misfiled() {
             return Stop::Unserved;
         }
-        position.cursor = guard.dbs[db].scan(position.cursor, LOOKS, |entry| {
-            let is_item = !entry.is_expired(now_ms) && !matches!(entry.value(), ValueRef::Object(_));
-            position.left -= usize::from(position.left > 0 && is_item && visit(context.out, entry));
+        position.cursor = crate::engine::scan::in_table(state, position.cursor, |at| {
+            guard.dbs[db].scan(at, LOOKS, |entry| {
+                let is_item = !entry.is_expired(now_ms) && !matches!(entry.value(), ValueRef::Object(_));
+                position.left -= usize::from(position.left > 0 && is_item && visit(context.out, entry));
+            })
         });
         if position.cursor == 0 {
             position.partition += 1;

@@ -264,9 +264,6 @@ fn clients(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "tracking_clients", state.tracking.clients());
     line(text, "pubsub_clients", count(&|client| kind_of(client) == ClientKind::PubSub));
     line(text, "watching_clients", count(&|client| client.figures.watched.load(Ordering::Relaxed) > 0));
-    if state.cluster.is_on() {
-        line(text, "cluster_aware_clients", crate::engine::place::aware::count(state));
-    }
     line(text, "clients_in_timeout_table", 0);
     line(text, "total_watched_keys", watched);
     line(text, "total_blocking_keys", awaited);

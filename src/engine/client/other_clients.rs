@@ -15,7 +15,6 @@ use crate::engine::table::command::Cx;
 use crate::ordered::VecSet;
 use crate::state::State;
 use crate::state::clients::{ClientShared, client_flag, first_id};
-use crate::state::cluster::aware::Report;
 use crate::state::pubsub::tracking::Tracker;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
 use std::sync::Arc;
@@ -28,9 +27,6 @@ pub(crate) struct OtherClients {
     pub(crate) questions: Vec<Question>,
     /// The clients that were killed or unblocked while they waited for a key of another node.
     pub(crate) leaving: Vec<Leaving>,
-    /// Set if the client has asked for the slots. The other nodes must be told of that before the client connects to
-    /// them.
-    pub(crate) asking: Option<Report>,
 }
 
 /// A request that other nodes run on their own clients.
@@ -112,7 +108,7 @@ pub(crate) fn check_target(cx: &mut Cx, id: u64, tracker: Option<Arc<Tracker>>) 
 /// sentinel is a server of its own.
 fn reaches_others(cx: &Cx) -> bool {
     cx.state.cluster.is_on()
-        && !redirect::redirects(cx.state)
+        && !redirect::acts_as_shard(cx.state, &cx.client.shared)
         && !cx.client.is_peer()
         && !cx.client.shared.has_flag(client_flag::SENTINEL)
 }

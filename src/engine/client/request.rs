@@ -71,7 +71,7 @@ pub struct InFlight {
     pub(crate) needs_primary: bool,
     /// Set if it is a read of memcached that a copy may answer.
     pub(crate) item_read: Option<crate::engine::place::leased::ItemRead>,
-    /// Whether it covers only this node's share: see `place/aware.rs`. It says nothing of commands in scripts and transactions.
+    /// Whether it covers only this node's share: see `place/share.rs`. It says nothing of commands in scripts and transactions.
     pub(crate) is_for_share: bool,
     /// Whether a script runs its current command.
     pub(crate) in_script: bool,

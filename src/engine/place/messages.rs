@@ -6,7 +6,6 @@ use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
 use crate::engine::table::Row;
 use crate::engine::table::facts::Fact;
-use shoal_protocol::resp::Args;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -20,7 +19,7 @@ pub(super) enum Placement {
 
 /// Places a client's request of pub/sub.
 #[inline(never)]
-pub(super) fn place(context: &mut RequestContext, row: &Row, args: Args) -> Placement {
+pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
     let (state, client, command) = (context.state, &mut *context.client, row.command);
     if shared(command).is_some() {
         if !state.is_in_touch() {
@@ -28,8 +27,6 @@ pub(super) fn place(context: &mut RequestContext, row: &Row, args: Args) -> Plac
             return Placement::Later;
         }
         if state.counts_subscribers() {
-            client.request.is_for_share =
-                row.is(Fact::AskedOfEachNode) && super::aware::is_for_share(state, client, command, args);
             return Placement::Here;
         }
     } else if !client.pipeline.forwarded.is_empty()

@@ -1,4 +1,8 @@
-//! Sends cluster-aware clients to the node that serves their keys (`redirect moved`), instead of forwarding their requests.
+//! Sends cluster-aware clients to the node that serves their keys, instead of forwarding their requests: at
+//! `cluster-client-port`, or with `redirect moved`.
+//!
+//! Most such clients ask for the slots again only after MOVED. Without it, they would never learn of a node that joins or
+//! returns, and their listings would lack its keys.
 
 use crate::cluster::metadata::{Assignment, NodeId};
 use crate::config::id;
@@ -8,18 +12,26 @@ use crate::engine::error::CmdError;
 use crate::engine::table::command::Command;
 use crate::ordered::{ColdSort, VecSet};
 use crate::state::State;
+use crate::state::clients::{ClientShared, client_flag};
 use crate::state::cluster::announced::{Addresses, Approach};
 use crate::state::keyspace::partition::{partition_of, slot};
 use shoal_protocol::resp::Args;
 
-/// Whether requests for other nodes' keys are answered with a redirection instead of being forwarded.
+/// Whether all clients' requests for other nodes' keys are answered with a redirection instead of being forwarded.
 pub(crate) fn redirects(state: &State) -> bool {
     state.cluster.is_on() && state.config.choice(id::REDIRECT) == "moved" && !state.cluster.is_gateway()
 }
 
+/// Whether this node is only one shard of a Redis Cluster to `client`, which asks the others itself.
+pub(crate) fn acts_as_shard(state: &State, client: &ClientShared) -> bool {
+    state.cluster.is_on()
+        && (client.has_flag(client_flag::CLUSTER_CLIENT) || state.config.choice(id::REDIRECT) == "moved")
+        && !state.cluster.is_gateway()
+}
+
 /// Whether `client` gets redirections.
 pub(crate) fn is_redirected(state: &State, client: &Client) -> bool {
-    matches!(client.caller, Caller::Socket) && redirects(state)
+    matches!(client.caller, Caller::Socket) && acts_as_shard(state, &client.shared)
 }
 
 /// The redirection to the node that serves all keys of a request, if that is another node and redirections

@@ -11,9 +11,8 @@ use super::watch::Watch;
 use super::way::{self, Shape, Span, Way};
 use super::whole::{await_whole, changes_at_once, push_flush, shared, whole};
 use super::{
-    aware, copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator,
-    is_spread, is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter,
-    waves,
+    copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator, is_spread,
+    is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter, waves,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
@@ -54,7 +53,6 @@ pub(super) fn place(
         return Some(Flow::Next);
     }
     note_written(context, command, held);
-    aware::note_keys(context.state, context.client, command, args);
     // MIGRATE reads its keys itself, wherever they are.
     if command.is(Fact::Transfers) && !context.client.is_peer() {
         let error = moved(context, command, args)?;

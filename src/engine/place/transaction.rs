@@ -62,9 +62,6 @@ pub(crate) fn forward_transaction(
     for (row, _) in &multi.queue {
         note_written(context, row.command, held);
     }
-    if let Some((row, args)) = queued(multi).find(|(row, _)| !row.command.keys.is_empty()) {
-        super::aware::note_keys(state, context.client, row.command, args);
-    }
     let route = state.cluster.route(held);
     let shape = Shape {
         span: span(context, multi, held),

@@ -1,10 +1,10 @@
 //! Requests on the whole keyspace, or for all nodes: which nodes answer them, and when they may run beside distributed
 //! transactions.
 
-use super::aware;
 use super::forwarded::{Part, Parts, Target, by_primary};
 use super::locked;
 use super::redirect::is_redirected;
+use super::share::is_for_share;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::table;
 use crate::engine::table::Row;
@@ -42,8 +42,7 @@ pub(in crate::engine) fn changes_at_once(command: &Command) -> bool {
 pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Option<(Parts, Merge)> {
     let (cluster, command) = (&context.state.cluster, row.command);
     let redirects = is_redirected(context.state, context.client);
-    context.client.request.is_for_share =
-        row.is(Fact::AskedOfEachNode) && aware::is_for_share(context.state, context.client, command, args);
+    context.client.request.is_for_share = is_for_share(context.state, context.client, row, args);
     if context.client.request.is_for_share {
         return None;
     }
@@ -79,7 +78,6 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         context.client.written = PartitionSet::ALL;
     }
     match command.spread {
-        _ if redirects && row.is(Fact::AskedOfEachNode) => None,
         Spread::Cursor => {
             // An invalid cursor is refused here.
             let partition = first_scanned(context, command, args)?;

@@ -516,7 +516,7 @@ fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
     });
     let first = partitions.next();
     let target = match first {
-        // With `redirect moved`, KEYS and the like cover only the node that is asked.
+        // For a client that is redirected, KEYS and the like cover only the node that is asked.
         None if form == Form::Single && table::is_whole(commands.first()?) => {
             Target::Node(state.cluster.me())
         }

@@ -1,5 +1,5 @@
 //! Where clients are to reach a member, as far as its address for other nodes does not tell: the addresses and the name that
-//! it announces for them, `sentinel-port`, and the ports of named caches.
+//! it announces for them, `sentinel-port`, `cluster-client-port`, and the ports of named caches.
 //!
 //! Each node keeps the directives that these follow from among the shared settings (`broadcast/announced.rs`), under
 //! [`Key::Announced`]. So nodes that do not know them ignore them.
@@ -13,8 +13,9 @@ use crate::state::clients::{ClientShared, client_flag};
 use std::net::SocketAddr;
 
 /// The directives that each node tells the others, unless they have their defaults.
-pub(crate) const TOLD: [Id; 7] = [
+pub(crate) const TOLD: [Id; 8] = [
     id::SENTINEL_PORT,
+    id::CLUSTER_CLIENT_PORT,
     id::CACHE_PORT_OFFSET,
     id::CLUSTER_ANNOUNCE_CLIENT_IPV4,
     id::CLUSTER_ANNOUNCE_CLIENT_IPV6,
@@ -154,6 +155,25 @@ impl Addresses<'_> {
         port.checked_add(self.number(id::CACHE_PORT_OFFSET, node).unwrap_or(0))
     }
 
+    /// The `cluster-client-port` of `node`, if the client can use it.
+    pub(crate) fn cluster_client_port(&self, node: NodeId) -> Option<u16> {
+        let has_tls = match self.map.members.get(&node).filter(|_| node != self.state.cluster.me()) {
+            Some(member) => member.tls_port != 0 && member.port == member.tls_port,
+            None => self.state.config.is_only_tls(),
+        };
+        let is_usable = has_tls == self.approach.by_tls && self.approach.first_db == 0;
+        self.number(id::CLUSTER_CLIENT_PORT, node).filter(|_| is_usable)
+    }
+
+    /// Whether cluster-aware clients are sent to these ports. All members that are up need one: a client would add the keys that
+    /// one of them lists at its usual port to those of the others.
+    pub(crate) fn has_cluster_client_ports(&self) -> bool {
+        let (me, has_one) = (self.state.cluster.me(), |node| self.cluster_client_port(node).is_some());
+        let is_member = self.map.members.contains_key(&me);
+        has_one(me)
+            && (!is_member || self.map.members.keys().all(|node| has_one(*node) || !self.map.is_up(*node)))
+    }
+
     fn port(&self, member: &Member) -> u16 {
         self.ports(member.id, member.client_port(self.approach.by_tls), member.tls_port).0
     }
@@ -167,10 +187,11 @@ impl Addresses<'_> {
     /// The [endpoint](Preferred::endpoint) and the port of `member`, for a redirection.
     pub(crate) fn redirection(&self, member: &Member) -> String {
         let (ip, hostname) = (self.ip(member.id, &member.host), self.hostname(member.id));
+        let port = self.cluster_client_port(member.id).filter(|_| self.has_cluster_client_ports());
         format!(
             "{}:{}",
             Preferred::of(&self.state.config).endpoint(&ip, hostname.as_deref()),
-            self.port(member)
+            port.unwrap_or_else(|| self.port(member))
         )
     }
 }

@@ -51,7 +51,7 @@ impl Origin {
     }
 
     /// Its hash, which is the same at all nodes.
-    pub(crate) fn hashed(self, seed: u64) -> u64 {
+    fn hashed(self, seed: u64) -> u64 {
         xxh3_64_with_seed(&self.0, seed)
     }
 

@@ -78,10 +78,12 @@ impl State {
     }
 
     fn deliver(&self, message: &Message) {
+        // The clients of `cluster-client-port` subscribe to events at each primary. A gateway shows them only itself.
         let is_of_other_node = matches!(message.cause, Cause::Event(_))
+            && !self.cluster.is_gateway()
             && key_in_text(&message.channel, &message.text)
                 .is_some_and(|key| !self.cluster.leads(partition_of(key)));
-        let left_out = if is_of_other_node { client_flag::HEARS_SHARE } else { 0 };
+        let left_out = if is_of_other_node { client_flag::CLUSTER_CLIENT } else { 0 };
         self.pubsub.publish_except(left_out, message.kind, &message.channel, &message.text);
     }
 

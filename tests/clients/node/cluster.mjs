@@ -27,8 +27,8 @@ for (const redirect of ["forward", "moved"]) {
     it("finds all nodes and all keys", async () => {
       await Promise.all(Array.from({ length: 200 }, (_, i) => cluster.set(`k${i}`, i)));
       for (let i = 0; i < 200; i++) assert.equal(await cluster.get(`k${i}`), String(i));
-      const masters = cluster.nodes("master").map((node) => node.options.port);
-      assert.deepEqual(new Set(masters), new Set(ports));
+      assert.deepEqual(new Set(cluster.nodes().map((node) => node.options.port)), new Set(ports));
+      assert.equal(cluster.nodes("master").length, redirect === "moved" ? 3 : 1);
     });
 
     it("runs pipelines, transactions and scripts", async () => {

@@ -1,7 +1,8 @@
-"""redis-py's cluster client against three nodes, forwarding and redirecting, and its client for sentinels."""
+"""redis-py's cluster client against three nodes, as one shard and as three, and its client for sentinels."""
 
 import asyncio
 import os
+import time
 import unittest
 
 import redis
@@ -10,6 +11,20 @@ from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 from redis.sentinel import MasterNotFoundError, Sentinel
 
 PORTS = [int(port) for port in os.environ["CLUSTER_PORTS"].split()]
+SPARE_PORTS = [int(port) for port in os.environ["SPARE_PORTS"].split()]
+
+
+def set_client_ports(client_ports):
+    """Gives the nodes these values of cluster-client-port, and waits until each knows those of the others."""
+    nodes = [redis.Redis(port=port) for port in PORTS]
+    for node, port in zip(nodes, client_ports, strict=True):
+        node.config_set("cluster-client-port", port)
+    wanted, deadline = set(filter(None, client_ports)), time.monotonic() + 60
+    for node in nodes:
+        while {holders[2][1] for holders in node.execute_command("CLUSTER", "SLOTS")} - set(PORTS) != wanted:
+            assert time.monotonic() < deadline, "the ports are not announced"
+            time.sleep(0.05)
+        node.close()
 
 
 def configure(**directives):
@@ -20,13 +35,21 @@ def configure(**directives):
         node.close()
 
 
+def replies(of_nodes):
+    """redis-py returns a single node's reply as it is."""
+    return list(of_nodes.values()) if isinstance(of_nodes, dict) else [of_nodes]
+
+
 class Cluster:
     """The tests, for each way to treat requests for keys of other nodes."""
 
-    redirect = None
+    redirect = "forward"
+    view = "standalone"
+    ports = PORTS
+    primaries = 3
 
     def setUp(self):
-        configure(redirect=self.redirect, cluster_view="cluster")
+        configure(redirect=self.redirect, cluster_view=self.view)
         self.r = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", PORTS[0])], decode_responses=True)
         self.r.flushall()
 
@@ -34,7 +57,8 @@ class Cluster:
         self.r.close()
 
     def test_all_nodes_are_known(self):
-        self.assertEqual({node.port for node in self.r.get_primaries()}, set(PORTS))
+        self.assertEqual({node.port for node in self.r.get_nodes()}, set(self.ports))
+        self.assertEqual(len(self.r.get_primaries()), self.primaries)
         self.assertEqual(len(self.r.cluster_nodes()), 3)
         self.assertEqual(self.r.cluster_info()["cluster_state"], "ok")
         self.assertTrue(self.r.cluster_shards())
@@ -64,11 +88,11 @@ class Cluster:
 
     def test_functions_are_changed_at_every_node(self):
         code = "#!lua name=lib\nredis.register_function('add', function(k, a) return redis.call('incrby', k[1], a[1]) end)"
-        self.assertEqual(list(self.r.function_load(code).values()), 3 * ["lib"])
+        self.assertEqual(replies(self.r.function_load(code)), self.primaries * ["lib"])
         self.assertEqual([self.r.fcall("add", 1, f"f{i}", i) for i in range(10)], list(range(10)))
         with self.assertRaisesRegex(redis.ResponseError, "already exists"):
             self.r.function_load(code)
-        self.assertEqual(list(self.r.function_delete("lib").values()), 3 * [True])
+        self.assertEqual(replies(self.r.function_delete("lib")), self.primaries * [True])
         with self.assertRaisesRegex(redis.ResponseError, "not found"):
             self.r.function_delete("lib")
 
@@ -89,37 +113,35 @@ class Cluster:
 
         self.assertEqual(asyncio.run(talk()), [str(i) for i in range(50)])
 
+    def test_each_key_counts_once(self):
+        keys = sorted(f"k{i}" for i in range(200))
+        for key in keys:
+            self.r.set(key, 1)
+        self.assertEqual(self.r.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
+        self.assertEqual(sorted(self.r.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
+        self.assertEqual(sorted(self.r.scan_iter(count=20)), keys)
+        if self.redirect == "forward":
+            with redis.Redis(port=PORTS[0], decode_responses=True) as plain:
+                self.assertEqual(sorted(plain.scan_iter(count=20)), keys)
+                self.assertEqual(plain.dbsize(), 200)
 
-class Forwarding(Cluster, unittest.TestCase):
-    redirect = "forward"
+
+class ByDefault(Cluster, unittest.TestCase):
+    primaries = 1
+
+
+class AtClientPorts(Cluster, unittest.TestCase):
+    ports = SPARE_PORTS
+
+    @classmethod
+    def setUpClass(cls):
+        cls.addClassCleanup(set_client_ports, [0, 0, 0])
+        set_client_ports(SPARE_PORTS)
 
 
 class Redirecting(Cluster, unittest.TestCase):
     redirect = "moved"
-
-    def test_each_node_is_asked_for_what_it_has(self):
-        for i in range(200):
-            self.r.set(f"k{i}", i)
-        self.assertEqual(self.r.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
-        self.assertEqual(len(list(self.r.scan_iter(count=20))), 200)
-        self.assertEqual(len(self.r.keys("k*", target_nodes=RedisCluster.PRIMARIES)), 200)
-
-
-class ByDefault(unittest.TestCase):
-    def test_each_key_counts_once_beside_a_plain_client(self):
-        configure(redirect="forward", cluster_view="standalone")
-        keys = sorted(f"k{i}" for i in range(200))
-        address = {"host": "127.0.0.1", "port": PORTS[0], "decode_responses": True}
-        with RedisCluster(**address) as cluster, redis.Redis(**address) as plain:
-            plain.flushall()
-            for key in keys:
-                cluster.set(key, 1)
-                self.assertEqual(plain.get(key), "1")
-            self.assertEqual(cluster.dbsize(target_nodes=RedisCluster.PRIMARIES), 200)
-            self.assertEqual(sorted(cluster.keys(target_nodes=RedisCluster.PRIMARIES)), keys)
-            self.assertEqual(sorted(cluster.scan_iter(count=20)), keys)
-            self.assertEqual(sorted(plain.scan_iter(count=20)), keys)
-            self.assertEqual(plain.dbsize(), 200)
+    view = "cluster"
 
 
 class BySentinel(unittest.TestCase):

@@ -154,12 +154,12 @@ def await_nodes():
     def has_settled(number):
         ask = node(number).execute_command
         try:
-            status, members = ask("CLUSTER", "STATUS"), ask("CLUSTER", "NODES")
+            status = ask("CLUSTER", "STATUS")
         except redis.ResponseError:
             return False
         return (
             "(2 possible now); 0 with fewer, 0 moving" in status
-            and len(re.findall(r"connected \d", members)) == 3
+            and len(re.findall(r" up +[1-9]", status)) == 3
         )
 
     eventually(

@@ -24,10 +24,9 @@ await_status() { # what, pattern
     done
     holds "$1" "$2" "$status"
 }
-configure() { # redirect, view, [map]
+configure() { # redirect, view
     for port in $first $second $third; do
         redis-cli -p "$port" config set redirect "$1" cluster-view "$2" >/dev/null
-        redis-cli -p "$port" config set cluster-map "${3:-primaries}" >/dev/null
     done
 }
 trap 'configure forward standalone' EXIT
@@ -40,14 +39,14 @@ for redirect in forward moved; do
         check "$redirect: get k$i" "$i" "$(redis-cli -c -p "$third" get "k$i" | tail -1)"
     done
     holds "$redirect: --cluster check" 'All 16384 slots covered' "$(redis-cli --cluster check 127.0.0.1:"$first" 2>&1)"
-    holds "$redirect: --cluster info" '127.0.0.1:'"$third"' .* slots' "$(redis-cli --cluster info 127.0.0.1:"$second" 2>&1)"
+    holds "$redirect: --cluster info" ' 30 keys in ' "$(redis-cli --cluster info 127.0.0.1:"$second" 2>&1)"
     holds "$redirect: --cluster call" "127.0.0.1:$second: PONG" "$(redis-cli --cluster call 127.0.0.1:"$first" ping 2>&1)"
 done
 without=$(redis-cli -p "$first" set k1 x; redis-cli -p "$second" set k1 x; redis-cli -p "$third" set k1 x)
 holds 'without -c' 'MOVED 12706 127.0.0.1:' "$without"
 holds 'one of them serves it' 'OK' "$without"
 
-configure forward cluster one-shard
+configure forward cluster
 report=$(redis-cli --cluster check 127.0.0.1:"$first" 2>&1)
 holds 'one shard: each key counts once' ' 30 keys in 1 ' "$report"
 holds 'one shard: the nodes agree' 'All nodes agree' "$report"

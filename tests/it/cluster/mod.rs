@@ -10,3 +10,4 @@ mod local_reads;
 mod membership;
 mod reach;
 mod regions;
+mod scans;

@@ -221,7 +221,7 @@ mod long {
         });
         assert_eq!(status.matches("  unreached ").count(), 2, "{status}");
         assert!(await_reply(addr, "CLUSTER INFO").contains("cluster_state:fail"));
-        assert!(await_reply(addr, "CLUSTER NODES").contains("master,fail? "));
+        assert!(await_reply(addr, "CLUSTER NODES").contains(",fail? "));
         eventually(addr, "INFO replication", |info| info.contains("connected_slaves:0"));
         asked.into_iter().for_each(|asked| assert!(!asked.join().expect("answered").is_empty()));
         let refused = eventually(addr, "GET k1", |answer| answer.starts_with('-'));

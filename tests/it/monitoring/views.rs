@@ -1,6 +1,6 @@
 //! What administrators see of all nodes through one, and how they add nodes and spread them over zones.
 
-mod aware;
+mod client_port;
 mod clients;
 mod each;
 mod hot_keys;

@@ -158,7 +158,7 @@ impl Site {
             let mut client = log_in(place.addr, self.password)?;
             let size_of_data = client.line("DBSIZE").ok()?;
             (size_of_data.int().is_some() || size_of_data.to_string().contains("upstream")).then_some(())?;
-            let shards = client.line("CLUSTER SHARDS").ok()?;
+            let shards = client.line("CLUSTER PARTITIONS").ok()?;
             let primaries = shards.items().iter().filter_map(|shard| shard.items().get(3)?.items().first());
             let primaries: std::collections::BTreeSet<_> =
                 primaries.map(|node| text(&node.items()[1])).collect();

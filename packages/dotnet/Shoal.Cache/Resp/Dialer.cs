@@ -177,7 +177,7 @@ internal sealed class Dialer(ShoalCacheOptions options, ITracker? tracker, ILogg
         foreach (var reply in connection.Ask([.. required]).Where(reply => reply.ErrorCode != "MISCONF"))
             reply.ThrowIfError();
 
-        // Without a library name, asking for the slots could make other clients of this host count as cluster-aware.
+        // Without this name, the node would list the ports for cluster-aware clients, which answer MOVED.
         var slots = connection.Ask(["CLIENT", "SETINFO", "LIB-NAME", "Shoal.Cache"], ListNodes)[1];
         if (slots.ErrorCode == "NOPERM")
             logger.NoDiscovery(slots.ErrorMessage!);

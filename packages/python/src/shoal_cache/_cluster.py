@@ -128,8 +128,9 @@ class Cluster:
             return
         self._next_discovery = time.monotonic() + _DISCOVERY_INTERVAL_S
         try:
-            # After CLUSTER SLOTS, nodes would take this host's other redis-py clients for cluster-aware.
-            [table] = connection.request(["CLUSTER", "NODES"])
+            # Without this name, the node would list the ports for cluster-aware clients, which answer MOVED.
+            introduction = ["CLIENT", "SETINFO", "LIB-NAME", "Shoal.Cache.Python"]
+            _, table = connection.request(introduction, ["CLUSTER", "NODES"])
         except Unavailable:
             raise
         except Error as error:

@@ -135,20 +135,14 @@ pub(super) const CLUSTER: Group = Group {
             "Whether INFO and HELLO report a cluster. Clients that see one may use only database 0.",
         ),
         row(
-            "cluster-map",
-            Kind::Enum(&["primaries", "one-shard"]),
-            "primaries",
-            "What cluster-aware clients are shown: the primary of each slot, or one shard with all other \
-             nodes as replicas, so that they can read from a nearby one. It has no effect with redirect \
-             moved.",
+            "cluster-client-port",
+            PORT,
+            "0",
+            "TCP port for cluster-aware clients, at which a node answers MOVED, and lists and counts only its own keys; 0 turns \
+             it off. These clients are sent there once all members have one. Until then they are shown one shard.",
         ),
-        row(
-            "cluster-detect-clients",
-            BOOL,
-            "yes",
-            "Recognise cluster-aware clients, and answer their SCAN, KEYS, DBSIZE and PUBSUB only for the \
-             node that is asked, as they add up all nodes.",
-        ),
+        row("cluster-map", Kind::Enum(&["primaries", "one-shard"]), "one-shard", "Replaced by cluster-client-port.").hidden().inert(),
+        row("cluster-detect-clients", BOOL, "no", "Replaced by cluster-client-port.").hidden().inert(),
         row(
             "ack",
             Kind::Words(value::acks),

@@ -1,7 +1,6 @@
 //! The section of INFO on databases. It counts the keys that DBSIZE counts, without waiting for another node.
 
-use crate::engine::place::aware;
-use crate::engine::place::redirect::redirects;
+use crate::engine::place::redirect::acts_as_shard;
 use crate::engine::place::upstream::description;
 use crate::engine::table::command::Cx;
 use crate::state::cluster::key_counts::DbCount;
@@ -73,7 +72,7 @@ fn databases(cx: &mut Cx) -> Vec<DbFigures> {
         is_counted[usize::from(number)] = true;
         DbCount::all_of(partition).for_each(&mut add);
     });
-    if cx.state.cluster.is_on() && !redirects(cx.state) && !aware::is_recognised(cx.state, cx.client) {
+    if cx.state.cluster.is_on() && !acts_as_shard(cx.state, &cx.client.shared) {
         for (number, partition) in cx.state.key_counts.all() {
             if !is_counted[usize::from(number)] {
                 partition.dbs.into_iter().for_each(&mut add);

@@ -26,10 +26,6 @@ fn holders(client: &mut Client) -> Vec<Vec<String>> {
 #[test]
 fn all_nodes_show_the_same_single_shard() {
     let cluster = Cluster::start_with(3, &PATIENT);
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| assert_eq!(node_text(node, "CONFIG SET cluster-map one-shard"), "OK"));
     let shown = holders(&mut library_at(&cluster.nodes[0]));
     assert!(shown.len() == 1 && shown[0].len() == 3, "{shown:?}");
     let primary = &shown[0][0];
@@ -56,6 +52,10 @@ fn all_nodes_show_the_same_single_shard() {
         let shown = holders(&mut survivors[0]);
         shown[0].len() == 2 && !shown[0].contains(primary) && holders(&mut survivors[1]) == shown
     });
+    cluster.await_that("operators still find the dead node", || {
+        let nodes = text(&reply_to(&mut survivors[0], "CLUSTER NODES"));
+        nodes.lines().any(|line| line.starts_with(primary) && line.contains(" slave,fail "))
+    });
 }
 
 fn all_forms_name(primary: &str, client: &mut Client) {
@@ -72,12 +72,7 @@ fn all_forms_name(primary: &str, client: &mut Client) {
 
 fn directives_choose_the_map(node: &Server) {
     // Whether a library, and a client without a name, see one shard.
-    for (directives, expected) in [
-        ("cluster-map primaries", [false, false]),
-        ("cluster-map one-shard", [true, true]),
-        ("redirect moved", [false, false]),
-        ("redirect forward", [true, true]),
-    ] {
+    for (directives, expected) in [("redirect moved", [false, false]), ("redirect forward", [true, true])] {
         assert_eq!(node_text(node, &format!("CONFIG SET {directives}")), "OK");
         let found = [library_at(node), node.connect()].map(|mut client| holders(&mut client).len() == 1);
         assert_eq!(found, expected, "{directives}");
