@@ -122,6 +122,15 @@ class Libraries(unittest.TestCase):
         self.problems += [f"{workload}: {it}" for workload, loop in self.loops() for it in loop.violations]
         self.on_all(self.workloads, lambda workload: workload.verify())
 
+    def scans_replicas(self, client):
+        """Jedis scans every node that it is shown. So does rueidis if all say that they are masters."""
+        if client.mode != "cluster":
+            return False
+        if isinstance(self.servers, Reference):
+            return client.library == "jedis"
+        is_one_shard = "cluster-client-port" not in os.environ.get("DIRECTIVES", "")
+        return is_one_shard and client.library in ("jedis", "rueidis")
+
     def check_without_faults(self, clients):
         keys = sorted(f"listed:{number}" for number in range(300))
         for mode in ("balanced", "cluster"):
@@ -134,8 +143,7 @@ class Libraries(unittest.TestCase):
             connection = Connection(client)
             for operation in {"scan", "keys"}.intersection(connection.operations):
                 found = connection.call(operation, "listed:*").split()
-                # Jedis also scans the replicas of a Redis Cluster.
-                if client.library == "jedis" and isinstance(self.servers, Reference):
+                if operation == "scan" and self.scans_replicas(client):
                     found = set(found)
                 assert sorted(found) == keys, f"{operation} lists {len(found)} of {len(keys)} keys"
             if "size" in connection.operations:
@@ -145,7 +153,6 @@ class Libraries(unittest.TestCase):
         self.on_all(clients, lambda client: Connection(client).call("check", f"check/{client}/"))
 
     def test_0_plain_clients_of_a_healthy_cluster(self):
-        """They come first, as nodes cannot always tell them from cluster clients with the same address and library."""
         self.check_without_faults([client for client in self.clients if client.mode != "cluster"])
 
     def test_1_cluster_clients_of_a_healthy_cluster(self):
