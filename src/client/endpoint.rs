@@ -1,5 +1,6 @@
 //! Where a server is and how to log in, and the URLs that say so.
 
+use crate::config::value::is_host;
 use crate::text::address::{Address, DEFAULT_PORT};
 use crate::tls::TlsConnector;
 use percent_encoding::percent_decode_str;
@@ -42,10 +43,15 @@ impl Url {
         // As for redis-cli, a single word is the password.
         let (user, password) = login.split_once(':').unwrap_or(("", login));
         let (place, db) = rest.split_once('/').unwrap_or((rest, ""));
-        let address = Address::parse(place).or_else(|| Address::parse_or(place, DEFAULT_PORT));
+        let is_number = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        if place.rsplit_once(':').is_some_and(|(_, port)| is_number(port) && port.parse::<u16>().is_err()) {
+            return Err("the port is out of range: it is at most 65535");
+        }
+        let readings = [Address::parse(place), Address::parse_or(place, DEFAULT_PORT)];
+        let address = readings.into_iter().flatten().find(|address| is_host(&address.host));
         let db = (!db.is_empty()).then(|| db.parse().map_err(|_| "the database is not a number"));
         Ok(Url {
-            address: address.filter(|address| !address.host.is_empty()).ok_or("expected host:port")?,
+            address: address.ok_or("it is no address of a machine: expected host:port")?,
             user: percent_decode_str(user).collect(),
             password: (!password.is_empty()).then(|| percent_decode_str(password).collect()),
             is_tls,
@@ -71,7 +77,7 @@ mod tests {
         assert_eq!(parsed("redis://pw@h").unwrap(), "h:6379  pw false None");
         assert_eq!(parsed("redis://:5%z%25@h").unwrap(), "h:6379  5%z% false None");
         assert_eq!(parsed("rediss://me:a%2f@:/b@h:7/3").unwrap(), "h:7 me a/@:/b true Some(3)");
-        for wrong in ["", "http://h", "h:port", "h:70000", "h:1/x", ":1"] {
+        for wrong in ["", "http://h", "h:port", "h:70000", "h:1/x", ":1", "h::1", "127.0.0.1::1"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
     }

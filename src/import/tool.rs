@@ -36,15 +36,20 @@ pub(crate) fn parse_with_matches<T: Parser>(
     }
 }
 
-/// The cause of an `error` in one line. Of the user's words it shows only the names of options, as any other may be a
-/// password.
+/// The cause of an `error` in one line. Of the user's words it shows the names of options, and the wrong values of long
+/// ones. Any other may be a password: other programs take one with `-p`.
 fn complaint(command: &Command, mut error: clap::Error) -> String {
     let is_unknown = error.kind() == ErrorKind::UnknownArgument;
+    let is_of_long_option = error.kind() == ErrorKind::ValueValidation
+        && matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(name)) if name.starts_with("--"));
+    let is_harmless = |word: &str| {
+        word.is_empty()
+            || is_unknown && (word.starts_with("--") || word.starts_with('-') && word.len() == 2)
+            // A URL with a login may have slipped into the place of a missing value.
+            || is_of_long_option && !word.contains('@')
+    };
     let quoted = if is_unknown { ContextKind::InvalidArg } else { ContextKind::InvalidValue };
-    if let Some(ContextValue::String(word)) = error.get(quoted)
-        && !(word.is_empty()
-            || is_unknown && (word.starts_with("--") || word.starts_with('-') && word.len() == 2))
-    {
+    if matches!(error.get(quoted), Some(ContextValue::String(word)) if !is_harmless(word)) {
         error.insert(quoted, ContextValue::String("<hidden>".into()));
     }
     let text = error.to_string();
@@ -66,11 +71,14 @@ pub(crate) fn run<O>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())?.block_on(erased(work(options)))
     });
-    ExitCode::from(outcome.unwrap_or_else(|why| {
-        // There is no other place to say it.
-        let _ = writeln!(std::io::stderr(), "shoal {name}: {}", without_logins(&why));
-        failed
-    }))
+    outcome.map_or_else(|why| fail(name, failed, &why), ExitCode::from)
+}
+
+/// Prints `why` the tool `name` has failed, and returns the exit code `failed`.
+pub(crate) fn fail(name: &str, failed: u8, why: &str) -> ExitCode {
+    // There is no other place to say it.
+    let _ = writeln!(std::io::stderr(), "shoal {name}: {}", without_logins(why));
+    ExitCode::from(failed)
 }
 
 /// Hides the logins of URLs in a `message`. One that was given in place of a file or a host is quoted like any other word.
@@ -145,13 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_their_cause_and_no_value() {
+    fn errors_name_their_cause_and_no_password() {
         for (line, cause) in [
             ("a redis://:hush@b", "unexpected argument"),
             ("a -ahush", "unexpected argument '-a'"),
             ("a --password=hush", "'--password'"),
             ("a --quiet=hush", "'--quiet'"),
             ("--timeout redis://:hush@b", "'--timeout <SECONDS>': invalid digit"),
+            ("a --timeout soon", "invalid value 'soon' for '--timeout"),
             ("a --timeout", "a value is required for '--timeout"),
             ("--quiet", "not provided: <URL>: see 'shoal try --help'"),
         ] {

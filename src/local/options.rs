@@ -1,7 +1,7 @@
 //! The command line of `shoal local`: its own two options, among the arguments of any node.
 
 use crate::config::{Startup, id};
-use crate::error::Error;
+use crate::error::{Error, Place};
 use crate::import::tool;
 use crate::node::check;
 use clap::builder::RangedU64ValueParser;
@@ -61,7 +61,7 @@ impl Options {
         if first_option(&self.of_node) == Some("-") {
             return Err(Error::Conflict("shoal local cannot read directives from its standard input".into()));
         }
-        let startup = check::parse_command_line(self.of_node.iter().cloned())?;
+        let startup = check::parse_command_line(self.of_node.iter().cloned()).map_err(suggest_own_option)?;
         if let Startup::Serve(config) = &startup {
             if config.flag(id::DAEMONIZE) {
                 return Err(Error::Conflict("shoal local stays with its parent: add --daemonize no".into()));
@@ -72,6 +72,20 @@ impl Options {
         }
         Ok(startup)
     }
+}
+
+/// Names the option of `shoal local` that an unknown directive was probably meant to be.
+fn suggest_own_option(mut error: Error) -> Error {
+    if let Error::Directive(bad) = &mut error
+        && bad.place == Place::CommandLine
+        && bad.name.len() >= 3
+        && let Some(own) = ["nodes", "shared"]
+            .into_iter()
+            .find(|own| own.starts_with(&bad.name) || bad.name.starts_with(own))
+    {
+        bad.expected = format!("perhaps --{own}");
+    }
+    error
 }
 
 fn first_option(args: &[OsString]) -> Option<&str> {

@@ -33,7 +33,7 @@ pub fn check(args: impl Iterator<Item = OsString>) -> ExitCode {
     let (text, is_good) = match tool::parse::<Question>(args) {
         Ok(None) => return ExitCode::SUCCESS,
         Ok(Some(question)) => question.verdict(),
-        Err(why) => (why, false),
+        Err(why) => return tool::fail("health", 1, &why),
     };
     let _ = writeln!(io::stdout(), "{}", tool::without_logins(&text));
     // Docker reserves the other codes.

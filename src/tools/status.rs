@@ -24,7 +24,7 @@ struct Options {
     hosts: Vec<String>,
     /// The port, in place of that of the address
     // clap's own parser quotes a number that is too large, and other programs take a password with -p.
-    #[arg(short, value_parser = |word: &str| word.parse::<u16>().or(Err("it takes a port")))]
+    #[arg(short, value_parser = |word: &str| word.parse::<u16>().or(Err("it takes a port, at most 65535")))]
     port: Option<u16>,
     /// Log in with this password. REDISCLI_AUTH keeps it out of the command line
     #[arg(short = 'a', long = "pass", allow_hyphen_values = true)]

@@ -50,6 +50,12 @@ impl Options {
         let Some(target) = target.filter(|target| !self.files.is_empty() && target.contains(':')) else {
             return Err("expected FILE and HOST:PORT: see 'shoal restore --help'".into());
         };
+        let is_value =
+            |file: &&PathBuf| parse_yes_no(file.as_os_str().as_encoded_bytes()).is_some() && !file.exists();
+        if let Some(word) = self.files.iter().find(is_value).filter(|_| self.skips_unknown.is_some()) {
+            let word = word.display();
+            return Err(format!("there is no file {word}: write --skip-unknown-types={word}, with '='"));
+        }
         match self.connecting.endpoint("TARGET", &target)? {
             (target, None) => Ok(target),
             _ => Err("TARGET names a database, but each key goes to the one that it has in its file".into()),

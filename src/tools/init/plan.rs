@@ -103,6 +103,9 @@ impl Machine {
                 "{address}: choose a lower port, as a node also needs port + {CLUSTER_PORT_OFFSET}"
             ));
         }
+        if zone.is_empty() && word.contains('=') {
+            return Err(format!("{word:?} has an empty zone: name one, or leave out the '='"));
+        }
         if !zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
             return Err(format!("the zone {zone:?} may have only letters, digits, '-', '_' and '.'"));
         }

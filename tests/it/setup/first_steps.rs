@@ -203,6 +203,26 @@ fn help_and_version_are_not_taken_for_files() {
 }
 
 #[test]
+fn subcommands_name_what_is_wrong_with_their_arguments() {
+    let dir = TempDir::new().expect("a directory");
+    for (line, complaint) in [
+        ("init --memory 1xb a b c", "shoal init: invalid value '1xb' for '--memory"),
+        ("init 127.0.0.1:1= 127.0.0.1:2= 127.0.0.1:3=", "\"127.0.0.1:1=\" has an empty zone"),
+        ("local --nodes 0", "invalid value '0' for '--nodes"),
+        ("local --node 3", "perhaps --nodes"),
+        ("health --wait x h.sock", "shoal health: invalid value 'x' for '--wait"),
+        ("health --saf h.sock", "shoal health: unexpected argument '--saf'"),
+        ("status 127.0.0.1:240010", "the port is out of range"),
+        ("status 127.0.0.1::24001", "no address of a machine"),
+        ("restore --skip-unknown-types yes b.rdb 127.0.0.1:1", "write --skip-unknown-types=yes"),
+    ] {
+        let (has_succeeded, said) = run(&dir, line, &[]);
+        assert!(!has_succeeded && said.contains(complaint), "{line}: {said}");
+    }
+    assert_eq!(fs::read_dir(&*dir).expect("a directory").count(), 0);
+}
+
+#[test]
 fn members_are_listed_as_people_write_them() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.join("shoal.conf");
