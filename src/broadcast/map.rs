@@ -2,8 +2,10 @@
 
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::Metadata;
+use crate::cluster::numbered::Numbered;
 use crate::command::cluster::health::Health;
 use crate::state::State;
+use crate::state::clients::monitors::Watchers;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::data::NOT_UNDERSTOOD;
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,7 @@ pub(crate) struct Lent {
     pub(crate) map: Option<Metadata>,
     /// The cluster's time as Unix time in ns: the borrower's clock may be wrong.
     pub(crate) time_ns: Option<i64>,
+    pub(crate) watchers: Numbered<Watchers>,
 }
 
 /// Answers a borrower.
@@ -41,7 +44,7 @@ pub(crate) fn lend(state: &State, sender: &Sender, frame: &Frame) {
     }
     cluster.borrowed.note_borrower(borrower, running, cluster.now_ns());
     let time_ns = cluster.clocks.base_ns().map(|base_ns| base_ns.saturating_add_unsigned(cluster.now_ns()));
-    let mut lent = Lent { time_ns, ..Lent::default() };
+    let mut lent = Lent { time_ns, watchers: Numbered(state.monitors.watchers()), ..Lent::default() };
     if cluster.has_lease() {
         let served =
             map.numbered().filter(|(_, one)| health.server(one).is_some_and(|node| node != borrower));

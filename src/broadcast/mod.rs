@@ -14,6 +14,7 @@ pub(crate) mod load;
 pub(crate) mod map;
 pub(crate) mod monitor;
 pub(crate) mod passwords;
+pub(crate) mod pause;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod subscriptions;

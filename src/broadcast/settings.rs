@@ -4,7 +4,7 @@
 //! clients, as loading a library may take a while. A client that changes a setting gets its reply once every
 //! serving node has applied it; an unreachable node applies it before it serves again.
 
-use super::users;
+use super::{pause, users};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::{Outcome, Setting};
 use crate::command::server::shared_settings;
@@ -190,13 +190,15 @@ pub(crate) fn tell_settled(worker: &Rc<Worker>, sender: &Sender, frame: &Frame) 
     let Some(version) = frame.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) else {
         return sender.refuse(frame.id, NOT_UNDERSTOOD);
     };
-    let is_for_users = frame.payload.get(size_of::<u64>()) == Some(&users::ONLY_USERS);
+    let subject = frame.payload.get(size_of::<u64>()).copied();
     let (worker, sender, id) = (Rc::clone(worker), sender.clone(), frame.id);
     spawn_local(async move {
-        if is_for_users {
-            users::applied_here(&worker.state, version).await;
-        } else {
-            applied_here(&worker.state, version).await;
+        match subject {
+            Some(pause::SUBJECT) => {
+                return sender.reply(id, &pause::applied_here(&worker.state, version).await);
+            }
+            Some(users::ONLY_USERS) => users::applied_here(&worker.state, version).await,
+            _ => applied_here(&worker.state, version).await,
         }
         sender.reply(id, &[]);
     });

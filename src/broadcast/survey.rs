@@ -1,4 +1,4 @@
-//! Asks every member the same question, for CLUSTER EACH and HOTKEYS. What concerns clients is also asked of the gateways.
+//! Asks every member the same question, for CLUSTER EACH, HOTKEYS and MONITOR. What concerns clients is also asked of the gateways.
 //!
 //! No lease and no majority is needed. All members are asked at once, and one that does not answer in time is named as
 //! such, so administrators get an answer when they need it most.
@@ -6,6 +6,7 @@
 use super::{gateways, monitor};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::{Member, NodeId};
+use crate::cluster::numbered::Numbered;
 use crate::command::server::hot_keys;
 use crate::engine;
 use crate::engine::client::Client;
@@ -39,8 +40,8 @@ enum Question {
     HotKeys(HotKeysAction),
     /// From a gateway: ask all other gateways this encoded question, and pass on their answers.
     Gateways(Vec<u8>),
-    /// To a gateway: the lines of MONITOR since the watcher with this number has last asked.
-    Lines(u64),
+    /// Answered by the next lines of MONITOR for the watcher with this number.
+    Lines(u64, Numbered<monitor::Progress>),
 }
 
 /// A member's question to this gateway, on its way from the membership thread to a worker.
@@ -114,9 +115,9 @@ pub(super) fn for_gateways(question: &[u8]) -> Vec<u8> {
     postcard::to_stdvec(&Question::Gateways(question.to_vec())).unwrap_or_default()
 }
 
-/// The frame that asks a gateway for the lines of a `watcher`.
-pub(super) fn for_lines(watcher: u64) -> Vec<u8> {
-    postcard::to_stdvec(&Question::Lines(watcher)).unwrap_or_default()
+/// The frame that asks a node for the lines of a `watcher`.
+pub(super) fn for_lines(watcher: u64, progress: monitor::Progress) -> Vec<u8> {
+    postcard::to_stdvec(&Question::Lines(watcher, Numbered(progress))).unwrap_or_default()
 }
 
 /// Answers `waiter` once all nodes have been asked. `own` is this node's address.
@@ -125,7 +126,9 @@ pub(crate) async fn answer(worker: Rc<Worker>, waiter: Arc<Waiter>, survey: Surv
     match survey {
         Survey::Command(args) => run_everywhere(&worker, &waiter, &args, &own, &mut out).await,
         Survey::HotKeys(order) => order_everywhere(&worker, order, &own, &mut out).await,
-        Survey::Monitor => return monitor::watch(worker, waiter, own).await,
+        Survey::Monitor { is_labelled } => {
+            return monitor::watch(worker, waiter, is_labelled.then_some(own)).await;
+        }
     }
     mail::answer(&worker, &waiter, Duration::ZERO, |reply| *reply = out);
 }
@@ -239,7 +242,7 @@ async fn answer_here(worker: &Worker, question: &Question, asker: NodeId) -> Vec
             return postcard::to_stdvec(&gateways::ask_linked(state, question, asker).await)
                 .unwrap_or_default();
         }
-        Question::Lines(watcher) => return monitor::lines_for(state, *watcher),
+        Question::Lines(watcher, progress) => return monitor::lines_for(state, *watcher, &progress.0),
         Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),
     };
     let args: OwnedArgs = args.iter().map(Vec::as_slice).collect();

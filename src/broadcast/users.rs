@@ -8,6 +8,8 @@ use crate::state::clients::client_flag;
 use crate::state::cluster::users::{PATIENCE, TICK, Users};
 use crate::transport::data::{is_down, kind, link};
 use crate::worker::{REQUEST_TIMEOUT, Worker};
+use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,16 +31,29 @@ pub(crate) async fn run(state: Arc<State>) {
 
 /// Waits until no node with a lease lacks the users of the map's `version`; false if that takes too long.
 pub(super) async fn applied(worker: &Rc<Worker>, version: u64) -> bool {
-    let cluster = &worker.state.cluster;
+    let here = applied_here(&worker.state, version).map(|()| Bytes::new());
+    answers(worker, version, ONLY_USERS, here).await.is_some()
+}
+
+/// The answers of all members that are up, once each has applied what `subject` stands for of the map's `version`. This
+/// node's answer is that of `here`. `None` if that takes too long.
+pub(super) async fn answers(
+    worker: &Rc<Worker>,
+    version: u64,
+    subject: u8,
+    here: impl Future<Output = Bytes>,
+) -> Option<Vec<Bytes>> {
+    let (cluster, question) = (&worker.state.cluster, [&version.to_le_bytes()[..], &[subject]].concat());
     let all = async {
         // An earlier map may call a member down that has since got a lease.
         cluster.users.applied(version).await;
         let map = cluster.map();
         let others = map.members.keys().filter(|node| **node != cluster.me());
-        let elsewhere = join_all(others.map(|node| applied_at(worker, *node, version)));
-        tokio::join!(elsewhere, applied_here(&worker.state, version));
+        let elsewhere = join_all(others.map(|node| answer_of(worker, *node, &question)));
+        let (others, own) = tokio::join!(elsewhere, here);
+        others.into_iter().flatten().chain([own]).collect()
     };
-    timeout(REQUEST_TIMEOUT + 2 * cluster.lease_time(), all).await.is_ok()
+    timeout(REQUEST_TIMEOUT + 2 * cluster.lease_time(), all).await.ok()
 }
 
 /// Waits until this node has the users of the map's `version`, and no gateway lacks them under a lease of this node.
@@ -47,19 +62,22 @@ pub(super) async fn applied_here(state: &State, version: u64) {
     super::settings::await_gateways(state, |applied| applied.users >= version).await;
 }
 
-async fn applied_at(worker: &Rc<Worker>, node: NodeId, version: u64) {
-    let question = [&version.to_le_bytes()[..], &[ONLY_USERS]].concat();
-    let ask = async || link(worker, node).await?.try_request(kind::SETTLED, &question).ok()?.await.ok();
+/// The answer of `node` to a `question`; `None` once it is down.
+async fn answer_of(worker: &Rc<Worker>, node: NodeId, question: &[u8]) -> Option<Bytes> {
+    let ask = async || link(worker, node).await?.try_request(kind::SETTLED, question).ok()?.await.ok();
     // A member that this node cannot reach may still have its lease and its clients.
     let answered = async {
-        while ask().await.is_none() {
-            sleep(RETRY_DELAY).await;
+        loop {
+            match ask().await {
+                Some(answer) => return answer,
+                None => sleep(RETRY_DELAY).await,
+            }
         }
     };
     tokio::select! {
         biased;
-        () = is_down(worker, node) => {}
-        () = answered => {}
+        () = is_down(worker, node) => None,
+        answer = answered => Some(answer),
     }
 }
 

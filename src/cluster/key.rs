@@ -44,6 +44,8 @@ pub enum Key<'a> {
     ListedGateways,
     /// The latest SCRIPT FLUSH while there were gateways: `command/script.rs`.
     ScriptFlush,
+    /// The latest CLIENT PAUSE: `state/clients/pause.rs`.
+    Pause,
     /// The server that the cluster follows: `state/import.rs`.
     ImportSource,
     /// The node and the client that run the import.
@@ -127,6 +129,7 @@ impl<'a> Key<'a> {
             "revision of search" => Key::SearchRevision,
             "listed gateways" => Key::ListedGateways,
             "flush of scripts" => Key::ScriptFlush,
+            "pause of clients" => Key::Pause,
             "import-source" => Key::ImportSource,
             "import-claim" => Key::ImportClaim,
             "import-ending" => Key::ImportEnding,
@@ -192,6 +195,7 @@ impl fmt::Display for Key<'_> {
             Key::SearchRevision => f.write_str("revision of search"),
             Key::ListedGateways => f.write_str("listed gateways"),
             Key::ScriptFlush => f.write_str("flush of scripts"),
+            Key::Pause => f.write_str("pause of clients"),
             Key::ImportSource => f.write_str("import-source"),
             Key::ImportClaim => f.write_str("import-claim"),
             Key::ImportEnding => f.write_str("import-ending"),
@@ -347,7 +351,7 @@ mod tests {
     use shoal_base::config::table::Id;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 34] = [
+    const STORED: [(Key, &str); 35] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -361,6 +365,7 @@ mod tests {
         (Key::SearchRevision, "revision of search"),
         (Key::ListedGateways, "listed gateways"),
         (Key::ScriptFlush, "flush of scripts"),
+        (Key::Pause, "pause of clients"),
         (Key::ImportSource, "import-source"),
         (Key::ImportClaim, "import-claim"),
         (Key::ImportEnding, "import-ending"),

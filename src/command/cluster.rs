@@ -197,11 +197,11 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "[DRYRUN]",
                 "Spreads evenly what was placed by hand.",
             ),
-            sub("cluster|recover", -2, admin::recover).flags(STEERING).complexity("O(N)").doc(
-                "7.2.0",
-                "FORCE",
-                "Makes the survivors of a lost majority the cluster.",
-            ),
+            sub("cluster|recover", -2, admin::recover)
+                .fact(Fact::PassesPause)
+                .flags(STEERING)
+                .complexity("O(N)")
+                .doc("7.2.0", "FORCE", "Makes the survivors of a lost majority the cluster."),
             sub("cluster|region", -3, region::region)
                 .flags(STEERING)
                 .tips(NONDETERMINISTIC)
@@ -253,6 +253,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     "Returns how many keys the slots that a node serves have.",
                 ),
             sub("cluster|status", 2, status::status)
+                .fact(Fact::PassesPause)
                 .fact(Fact::RunsOnEach)
                 .flags(STALE.or(flag::ALLOW_BUSY))
                 .tips(NONDETERMINISTIC)

@@ -58,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
         .doc("6.2.0", "", "Resets the connection."),
     command("auth", -2, Group::Connection, auth)
+        .fact(Fact::PassesPause)
         .inspect(&Inspect { is_secret: |_, at| at > 0, ..Inspect::NONE })
         .fact(Fact::OfSentinel)
         .flags(ALWAYS)
@@ -65,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .history(&[("6.0.0", "Added ACL style (username and password).")])
         .doc("1.0.0", "[username] password", "Authenticates the connection."),
     command("hello", -1, Group::Connection, hello)
+        .fact(Fact::PassesPause)
         .in_proxy(InProxy::NamesVersion)
         .fact(Fact::NamesClient)
         .inspect(&Inspect { is_secret: is_secret_of_hello, ..Inspect::NONE })

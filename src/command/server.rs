@@ -18,14 +18,15 @@ pub(crate) mod shared_settings;
 pub(crate) mod slowlog;
 pub(crate) mod syntax;
 
-use crate::engine::client::Waiting;
 use crate::engine::client::job::{BackgroundJob, Survey};
+use crate::engine::client::{Waiting, other_clients};
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse;
 use crate::engine::run::blocking::{self, Nothing, Timeout};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::inspect::Inspect;
+use crate::state::clients::client_flag;
 use crate::state::snapshots::{Job, Stop};
 use shoal_protocol::resp::Args;
 use std::time::Duration;
@@ -45,11 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ..Inspect::NONE
         })
         .flags(flags([flag::ADMIN, flag::NOSCRIPT, flag::LOADING, flag::STALE]))
-        .doc(
-            "1.0.0",
-            "[EACH]",
-            "Listens for all requests received by the server, or by each node, in real-time.",
-        ),
+        .doc("1.0.0", "[EACH]", "Listens for all requests received by any node in real-time."),
     command("shutdown", -1, Group::Server, shutdown)
         .fact(Fact::OfSentinel)
         .flags(flags([
@@ -193,9 +190,15 @@ fn monitor(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(CmdError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     if is_of_each {
-        return super::cluster::each::survey(cx, args, Survey::Monitor);
+        return super::cluster::each::survey(cx, args, Survey::Monitor { is_labelled: true });
     }
-    cx.state.monitors.add(&cx.client.shared);
+    if !cx.client.shared.has_flag(client_flag::MONITOR) {
+        // A node that is alone may be joined later.
+        if !cx.state.cluster.is_on() || other_clients::reaches_others(cx) {
+            return super::cluster::each::survey(cx, args, Survey::Monitor { is_labelled: false });
+        }
+        cx.state.monitors.add(&cx.client.shared, None);
+    }
     cx.out.ok();
     Ok(())
 }

@@ -13,7 +13,6 @@ use crate::engine::client::job::Migration;
 use crate::engine::error::{self, CmdError};
 use crate::memory::{self, Copies};
 use crate::os::AsyncLocalStream;
-use crate::state::clients::pause::Paused;
 use crate::state::clients::waiting::Waiter;
 use crate::state::cluster::protection::requires_certificates;
 use crate::state::unix_ms;
@@ -117,8 +116,7 @@ async fn carry(batches: &Rc<Batches>, waiter: &Waiter, migration: &Migration) ->
         // The other server may already have the keys, in their old state.
         replaces = true;
         if attempt >= PATIENT_ATTEMPTS {
-            let now_ms = unix_ms();
-            worker.state.pause.begin(Paused::Writes, now_ms + PAUSE_MS, now_ms);
+            worker.state.pause.hold_own_writes(unix_ms() + PAUSE_MS);
         }
         found.clear();
         found = own.read(&keys).await?;

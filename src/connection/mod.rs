@@ -647,8 +647,8 @@ impl Connection {
     }
 }
 
-/// Opens a connection of the node to itself, over which `client` reaches the keys of all nodes. CLIENT PAUSE and the
-/// slow log ignore it. The stream does not block.
+/// Opens a connection of the node to itself, over which `client` reaches the keys of all nodes. The node's own pause and
+/// the slow log ignore it. The stream does not block.
 pub(crate) fn open_internal(batches: &Rc<Batches>, mut client: Client) -> std::io::Result<os::LocalStream> {
     let (stream, served) = os::socket_pair()?;
     stream.set_nonblocking(true)?;

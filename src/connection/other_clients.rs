@@ -1,21 +1,28 @@
-//! Completes the replies to CLIENT LIST, KILL, UNBLOCK and TRACKING with what other nodes say: see `engine/client/other_clients.rs`.
+//! Completes the replies to CLIENT LIST, KILL, UNBLOCK, TRACKING and PAUSE with what other nodes say: see `engine/client/other_clients.rs`.
 
 use super::Connection;
 use crate::broadcast::clients::{self, Share};
+use crate::broadcast::pause;
 use crate::command::connection::tracking;
-use crate::engine::client::other_clients::{OtherClients, Total};
+use crate::engine::client::other_clients::{OtherClients, PauseChange, Question, Total};
 
 impl Connection {
     /// Asks the other nodes, and replaces the markers in the output. All other replies must be confirmed, as they move.
     pub(super) async fn reach_other_clients(&mut self, work: OtherClients) {
-        let (worker, state) = (&self.worker, &self.worker.state);
-        clients::await_left(state, work.leaving).await;
-        if work.questions.is_empty() {
-            return;
+        clients::await_left(&self.worker.state, work.leaving).await;
+        if !work.questions.is_empty() {
+            self.ask_other_nodes(&work.questions).await;
         }
+        for change in work.pauses {
+            self.change_pause(change).await;
+        }
+    }
+
+    async fn ask_other_nodes(&mut self, questions: &[Question]) {
+        let (worker, state) = (&self.worker, &self.worker.state);
         let written = self.output.take_bytes();
         let mut rest = &written[..];
-        for question in &work.questions {
+        for question in questions {
             let mut shares = clients::ask_all(worker, question).await;
             // The client may want no reply, or have got an error for its whole transaction.
             let Some(at) = memchr::memmem::find(rest, &question.marker) else { continue };
@@ -38,6 +45,30 @@ impl Connection {
             self.output.proto = proto;
         }
         self.output.raw(rest);
+        self.confirmed = self.output.mark();
+    }
+
+    async fn change_pause(&mut self, change: PauseChange) {
+        let written = self.output.take_bytes();
+        let at = memchr::memmem::find(&written, &change.marker);
+        let (before, after) =
+            at.map_or((&written[..], &[][..]), |at| (&written[..at], &written[at + change.marker.len()..]));
+        let outcome = match change.wanted {
+            // Its transaction has failed in a later attempt.
+            _ if at.is_none() && !change.is_silent => Ok(()),
+            Some((mode, timeout_ms)) => pause::begin(&self.worker, mode, timeout_ms).await,
+            None => pause::end(&self.worker).await,
+        };
+        if let Err(error) = &outcome {
+            self.worker.state.count_error(self.worker.stats(), error.text());
+        }
+        self.output.raw(before);
+        match outcome {
+            _ if at.is_none() => {}
+            Ok(()) => self.output.ok(),
+            Err(error) => self.output.error(error.text()),
+        }
+        self.output.raw(after);
         self.confirmed = self.output.mark();
     }
 }

@@ -119,7 +119,9 @@ async fn keep_asking(state: &State, sender: &Sender) -> Result<(), Failure> {
     loop {
         let wanted = Wanted { known: cluster.version(), running: cluster.coordinated.running() };
         let asked_ns = cluster.now_ns();
-        let Lent { served, map, time_ns } = decode(&sender.request(kind::MAP, &encode(&wanted)?).await?)?;
+        let Lent { served, map, time_ns, watchers } =
+            decode(&sender.request(kind::MAP, &encode(&wanted)?).await?)?;
+        state.monitors.expect(&watchers.0);
         if let Some(time_ns) = time_ns {
             state.borrow_time(time_ns, asked_ns);
         }
@@ -130,6 +132,7 @@ async fn keep_asking(state: &State, sender: &Sender) -> Result<(), Failure> {
                 tracing::info!("requests are forwarded to the other members while this node loads its files");
             }
             cluster.note_lease_time(lease::bound_ms(&map));
+            state.pause.adopt(&map.settings);
             cluster.publish(Arc::new(borrowed::without(map, cluster.me())));
         }
         // Rights and the places of keys depend on the settings.

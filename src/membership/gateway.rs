@@ -17,8 +17,9 @@ use crate::cluster::gateways::{self, Listing};
 use crate::cluster::lead::BEHIND_TIMEOUT_NS;
 use crate::cluster::lease;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::cluster::numbered::Numbered;
 use crate::config::id;
-use crate::state::cluster::gateways::Applied;
+use crate::state::cluster::gateways::{Abilities, Applied};
 use crate::state::cluster::nearby::Nearby;
 use crate::state::cluster::protection;
 use crate::state::stats::handover::Counts;
@@ -141,6 +142,7 @@ impl Membership {
             known: Known::of(&cluster.map()),
             applied: Applied { users: cluster.users.applied_version(), settings: cluster.settled_version() },
             wants_figures: asked_ns - self.heard.figures_ns.get() >= FIGURES_NS,
+            abilities: Numbered(Abilities::OWN),
         };
         let asking = async { decode(&self.ask(node, kind::SPONSOR, &encode(&wanted)?).await?) };
         let answer: Result<Sponsorship, Failure> = asking.await;
@@ -154,6 +156,7 @@ impl Membership {
     /// Takes in the answer to a request at `asked_ns`. Returns the length of its lease.
     async fn take_grant(self: &Rc<Self>, grant: Sponsorship, asked_ns: u64) -> Result<Duration, Failure> {
         let cluster = &self.state.cluster;
+        self.state.monitors.expect(&grant.watchers.0);
         if let Some(time_ns) = grant.time_ns {
             self.state.borrow_time(time_ns, asked_ns);
         }
@@ -247,6 +250,7 @@ impl Membership {
             cluster.nearby.get_or_init(Nearby::default).follow(&map, &zone);
         }
         self.state.adopt_restrictions(&map);
+        self.state.pause.adopt(&map.settings);
         self.heard.map_ns.set(self.now_ns());
         cluster.publish(Arc::new(map));
         cluster.contact.joined();

@@ -9,9 +9,11 @@ use crate::cluster::lead::{Asker, LateAnswers};
 use crate::cluster::lease;
 use crate::cluster::link::Peer;
 use crate::cluster::metadata::{Change, NodeId, Standing};
+use crate::cluster::numbered::Numbered;
 use crate::cluster::stalls::{StallMeter, Stalls};
 use crate::config::id;
 use crate::process::until_due_at;
+use crate::state::clients::monitors::Watchers;
 use crate::worker::tasks::{erased, spawn_local};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -168,11 +170,11 @@ impl Membership {
         let leads = consensus.status().borrow().role == consensus::Role::Leader;
         let ask = async {
             let payload = encode(&(asker, stalls))?;
-            decode(&if leads {
-                self.grant(&payload)?
-            } else {
-                self.ask_leader(kind::LEASE, &payload).await?
-            })
+            let grant =
+                if leads { self.grant(&payload)? } else { self.ask_leader(kind::LEASE, &payload).await? };
+            let (length_ns, Numbered(watchers)) = decode::<(u64, Numbered<Watchers>)>(&grant)?;
+            self.state.monitors.expect(&watchers);
+            Ok::<_, Failure>(length_ns)
         };
         let answer = timeout(cluster.stretched(LEASE_TIMEOUT), ask).await;
         let is_in_time = answer.is_ok();
@@ -189,7 +191,7 @@ impl Membership {
         let mut leader = self.leader.borrow_mut();
         leader.note_stalls(asker.node, stalls);
         self.mind_stalls(stalls);
-        encode(&leader.grant(&self.map(), asker, self.now_ns())?)
+        encode(&(leader.grant(&self.map(), asker, self.now_ns())?, Numbered(self.state.monitors.watchers())))
     }
 
     /// Proves regularly that this node leads, if it does: leases depend on that. Once it leads, nothing here

@@ -9,8 +9,10 @@ use super::{Failure, Membership, decode, encode, kind};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
+use crate::cluster::numbered::Numbered;
 use crate::ordered::VecSet;
-use crate::state::cluster::gateways::{Applied, Question};
+use crate::state::clients::monitors::Watchers;
+use crate::state::cluster::gateways::{Abilities, Applied, Question};
 use crate::state::cluster::key_counts::Counts;
 use crate::state::import::Progress;
 use crate::worker::tasks::spawn_local;
@@ -36,6 +38,7 @@ pub(super) struct Wanted {
     pub(super) known: Known,
     pub(super) applied: Applied,
     pub(super) wants_figures: bool,
+    pub(super) abilities: Numbered<Abilities>,
 }
 
 /// The answer to [`Wanted`].
@@ -53,6 +56,7 @@ pub(super) struct Sponsorship {
     pub(super) busy: Vec<NodeId>,
     /// Encoded [`Figures`]; empty unless they are wanted.
     pub(super) figures: ByteBuf,
+    pub(super) watchers: Numbered<Watchers>,
 }
 
 /// What members tell each other directly. A gateway gets it from its sponsor, or each member would have to tell each gateway.
@@ -88,7 +92,8 @@ impl Membership {
             return Err("the member that was asked is starting".into());
         }
         let lease_ns = self.lease_for_gateway().map_err(String::from);
-        cluster.gateways.note_lease(link, wanted.applied, lease_ns.as_ref().copied().unwrap_or(0), now_ns);
+        let length_ns = lease_ns.as_ref().copied().unwrap_or(0);
+        cluster.gateways.note_lease(link, wanted.applied, wanted.abilities.0, length_ns, now_ns);
         // Whoever changes the users after this waits for the lease above.
         let map = cluster.map();
         let update = self.encoded.borrow_mut().updates.since(&wanted.known, &map)?;
@@ -100,6 +105,7 @@ impl Membership {
             leader: cluster.leader(),
             busy: map.members.keys().copied().filter(|node| cluster.is_busy(*node, now_ns)).collect(),
             figures: ByteBuf::from(if wanted.wants_figures { self.figures()? } else { Vec::new() }),
+            watchers: Numbered(self.state.monitors.watchers()),
         })
     }
 

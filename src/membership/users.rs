@@ -1,11 +1,14 @@
-//! Puts the changes of users in order at the leader, so that none overwrites another.
+//! Puts the changes of users and of the pause in order at the leader, so that none overwrites another.
 //!
 //! The edits follow their change in the same message. A leader that does not know them ignores them, and takes the proposed rules.
 
 use super::{Failure, Membership};
+use crate::cluster::key::Key;
 use crate::cluster::metadata::{Change, Metadata, Outcome, Setting, Settings};
 use crate::state::acl::Acl;
 use crate::state::acl::edit::{Edit, replay};
+use crate::state::clients::pause::Period;
+use crate::state::unix_ms;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,7 +22,7 @@ impl Membership {
         mut change: Change,
         edits: &Edits,
     ) -> Result<Outcome, Failure> {
-        let Some(settings) = settings_with_users(&mut change) else { return self.propose_here(change).await };
+        let Some(settings) = settings_to_merge(&mut change) else { return self.propose_here(change).await };
         let proposed = std::mem::take(settings);
         let make = async |map| {
             let settings = self.edit_apart(map, proposed, edits.clone()).await?;
@@ -45,11 +48,12 @@ impl Membership {
     }
 }
 
-/// The settings of a client's `change`, if a user is among them.
-fn settings_with_users(change: &mut Change) -> Option<&mut Settings> {
+/// The settings of a client's `change`, if a user or the pause is among them.
+fn settings_to_merge(change: &mut Change) -> Option<&mut Settings> {
     let Change::Once { change, .. } = change else { return None };
     let Change::Set(settings) = &mut **change else { return None };
-    settings.iter().any(|(setting, _)| matches!(setting, Setting::User(_))).then_some(settings)
+    let is_merged = |setting: &Setting| matches!(setting, Setting::User(_)) || is_pause(setting);
+    settings.iter().any(|(setting, _)| is_merged(setting)).then_some(settings)
 }
 
 /// The final values of the `proposed` settings, if their `edits` build on `map`.
@@ -59,5 +63,16 @@ fn edited(acl: &Acl, map: &Metadata, proposed: &Settings, edits: &Edits) -> Sett
         let agreed = || Vec::from_iter(map.settings.get(setting).map(|value| (value.as_deref(), None)));
         steps.entry(setting).or_insert_with(agreed).push((value.as_deref(), edits.get(&at)));
     }
-    steps.into_iter().map(|(setting, steps)| (setting.clone(), replay(acl, &steps))).collect()
+    let merge = |(setting, steps): (&Setting, Vec<(Option<&[u8]>, Option<&Edit>)>)| {
+        if !is_pause(setting) {
+            return (setting.clone(), replay(acl, &steps));
+        }
+        let periods = steps.iter().map(|(value, _)| Period::decode(*value));
+        periods.fold(Period::default(), |before, next| before.followed_by(next, unix_ms())).entry()
+    };
+    steps.into_iter().map(merge).collect()
+}
+
+fn is_pause(setting: &Setting) -> bool {
+    Key::of(setting) == Some(Key::Pause)
 }

@@ -563,6 +563,8 @@ fn run_worker(
                 start_duties(&worker, host);
             }
         }
+        let paused = Arc::clone(&state);
+        spawn_local(async move { paused.pause.keep_noticing().await });
         let freed = Arc::clone(&state);
         spawn_local(async move { freed.lazyfree.take_back().await });
         spawn_local(defrag::run(Arc::clone(&state), defrag::Role::Worker));

@@ -3,7 +3,7 @@
 //! A link stays on one worker.
 
 use super::jobs::{Job, Jobs};
-use crate::broadcast::{awaited, gathering, load, monitor, settings, subscriptions, survey, uplink};
+use crate::broadcast::{awaited, gathering, load, settings, subscriptions, survey, uplink};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{self, Bundle, Frame, Handler, Link, Sender};
 use crate::cluster::metadata::NodeId;
@@ -99,9 +99,6 @@ impl Handler for Receiver {
             kind::UPLINK => uplink::relay(&self.worker.state, sender, &frame),
             kind::SURVEY => {
                 spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
-            }
-            kind::MONITOR => {
-                spawn_local(monitor::asked(Arc::clone(&self.worker.state), sender.clone(), frame));
             }
             kind::MAP => crate::broadcast::map::lend(&self.worker.state, sender, &frame),
             kind::HINT => sender.as_chatter(|| keep(&self.worker.state, self.node, sender, &frame)),

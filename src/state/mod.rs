@@ -240,7 +240,7 @@ impl State {
             hot_keys: stats::hot_keys::HotKeys::new(workers),
             scripts: scripts::Scripts::new(workers).switching(switches()),
             migration_sockets: AtomicUsize::new(0),
-            pause: clients::pause::Pause::new(switches()),
+            pause: clients::pause::Pause::new(switches(), workers),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(0..16), 16).unwrap_or('0')).collect(),
             started: Instant::now(),
             peak_memory: AtomicUsize::new(0),

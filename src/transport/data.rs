@@ -6,7 +6,7 @@
 //! needs the link opens it. `server/links.rs` is the receiving side.
 //!
 //! After the handshake, the connecting side names its worker in two bytes, and the other side answers with one byte when the
-//! link may be used. Subscriptions and monitors have links of their own, which name no worker.
+//! link may be used. Subscriptions have links of their own, which name no worker.
 
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Purpose, relay, time_for_attempts};
 use crate::cluster::gateways::{Token, is_gateway};
@@ -52,10 +52,7 @@ pub mod kind {
     pub const AWAITED: u8 = 0xb8;
     /// A question to every node: see `broadcast/survey.rs`.
     pub const SURVEY: u8 = 0xb4;
-    /// Asks for the lines of MONITOR, with the label that they are to have; answered once they are sent.
-    pub const MONITOR: u8 = 0xb6;
-    /// The next bytes of these lines.
-    pub const MONITORED: u8 = 0xb7;
+    // 0xb6 and 0xb7 are taken: 0.4.0 has them for MONITOR EACH.
     /// Asks how many replicas have everything of some partitions.
     pub const COUNT: u8 = 0x4f;
     /// Asks a node to sync its log, and which replicas have everything of some partitions.

@@ -5,7 +5,7 @@ use crate::command::memcache;
 use crate::config::id;
 use crate::process::{until_due, uptime_ns};
 use crate::state::State;
-use crate::state::clients::limits;
+use crate::state::clients::{limits, monitors};
 use crate::state::keyspace::access::Ageing;
 use crate::state::keyspace::evict::{self, Room, Scope};
 use crate::state::keyspace::expiry::Expiry;
@@ -61,6 +61,12 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             let sweeping = Instant::now();
             while ageing.step(state, unix_ms()) && sweeping.elapsed() < TURN_TIMEOUT {}
             state.exports.taps.tidy(state);
+            // The node's own clock may be ahead.
+            if !state.cluster.lacks_time() {
+                state.pause.tidy(unix_ms());
+            }
+            let patience = state.cluster.stretched(monitors::PATIENCE);
+            state.monitors.tick(patience.as_millis() as u64 * TICKS_PER_SECOND / 1000);
             take_figures(state);
             sweep_readers(state).await;
             ticks += 1;

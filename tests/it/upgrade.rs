@@ -245,6 +245,36 @@ fn a_gateway_of_the_previous_release_serves_through_an_upgrade() {
 }
 
 #[test]
+fn a_monitor_sees_the_previous_release_and_a_pause_is_refused_until_that_is_gone() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let mut cluster = Cluster {
+        nodes: vec![seats[0].start(Path::new(BINARY), &seats[0]), seats[1].start(&previous, &seats[0])],
+    };
+    cluster.settle(2);
+    let mut gateway = seats[2].start_with(&previous, &seats[0], &["--gateway", "yes"]);
+    let (mut admin, mut monitor) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    assert_eq!(pipeline(&mut gateway.connect(), ["SET key 0"]), ["+OK"]);
+    assert_eq!(pipeline(&mut monitor, ["MONITOR"]), ["+OK"]);
+    for (count, node) in [&cluster.nodes[1], &gateway].into_iter().enumerate() {
+        assert_eq!(pipeline(&mut node.connect(), [format!("SET key {count}")]), ["+OK"]);
+        let line = text(&monitor.recv().expect("a line"));
+        assert!(line.ends_with(&format!("] \"SET\" \"key\" \"{count}\"")), "{line}");
+    }
+    let mut pause = || pipeline(&mut admin, ["CLIENT PAUSE 600000 WRITE"]).remove(0);
+    assert!(pause().contains("earlier release"));
+    signal(&cluster.nodes[1], "TERM");
+    assert!(cluster.nodes[1].wait(SETTLES).expect("the node stops").success());
+    cluster.nodes[1] = seats[1].start(Path::new(BINARY), &seats[0]);
+    cluster.settle(2);
+    assert_eq!(pipeline(&mut gateway.connect(), ["INCR key"]), [":2"]);
+    assert!(pause().contains("earlier release"));
+    signal(&gateway, "TERM");
+    gateway.wait(SETTLES).expect("the gateway stops");
+    eventually("the pause is accepted", || pause() == "+OK");
+}
+
+#[test]
 fn both_releases_watch_several_keys_for_each_other() {
     let Some(previous) = previous() else { return };
     let seats = [(); 2].map(|()| Seat::new());

@@ -2,7 +2,7 @@
 
 use super::check_label;
 use super::tracking;
-use crate::command::server::container;
+use crate::command::server::{container, shared_settings};
 use crate::config::id as directive;
 use crate::engine::client::ReplyMode;
 use crate::engine::client::client_filter::{self, Filter};
@@ -15,7 +15,7 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::facts::InProxy;
 use crate::memory;
 use crate::state::State;
-use crate::state::clients::pause::Paused;
+use crate::state::clients::pause::{Paused, Period};
 use crate::state::clients::{Unblock, client_flag};
 use shoal_protocol::resp::{Args, OwnedArgs};
 
@@ -158,7 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("client", -2, Group::Connectio
             "client-id [TIMEOUT | ERROR]",
             "Unblocks a client blocked by a blocking command from a different connection.",
         ),
-        sub("client|unpause", 2, unpause).flags(ADMIN).complexity("O(N)").doc(
+        sub("client|unpause", 2, unpause).fact(Fact::PassesPause).flags(ADMIN).complexity("O(N)").doc(
             "6.2.0",
             "",
             "Resumes processing commands from paused clients.",
@@ -435,15 +435,27 @@ fn pause(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         return Err(error::NEGATIVE_TIMEOUT);
     }
     let until_ms = now_ms.checked_add(timeout_ms).ok_or(error::TIMEOUT_OUT_OF_RANGE)?;
-    cx.state.pause.begin(mode, until_ms, now_ms);
+    if cx.state.cluster.is_on() {
+        return change_pause_of_cluster(cx, Some((mode, timeout_ms)));
+    }
+    cx.state.pause.ask_for(Period::new(mode, until_ms), now_ms);
     cx.out.ok();
     Ok(())
 }
 
 /// CLIENT UNPAUSE
 fn unpause(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
-    cx.state.pause.end();
+    if cx.state.cluster.is_on() {
+        return change_pause_of_cluster(cx, None);
+    }
+    cx.state.pause.ask_for(Period::default(), crate::state::unix_ms());
     cx.out.ok();
+    Ok(())
+}
+
+fn change_pause_of_cluster(cx: &mut Cx, wanted: Option<(Paused, i64)>) -> Result<(), CmdError> {
+    shared_settings::must_be_changeable(cx)?;
+    other_clients::change_pause(cx, wanted);
     Ok(())
 }
 

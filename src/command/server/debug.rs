@@ -88,6 +88,9 @@ fn debug(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
             let client = if number(&args[2]) != 0 { cx.client.shared.id } else { 0 };
             cx.state.housekeeping_paused_by.store(client, Ordering::Relaxed);
         }
+        ("pause-writes", 3) => {
+            cx.state.pause.hold_own_writes(crate::state::unix_ms().saturating_add(parse::int(&args[2])?));
+        }
         ("populate", 3..=5) => populate(cx, args)?,
         ("quicklist-packed-threshold", 3) => packed_threshold(&args[2])?,
         ("reload", 2..) => return reload(cx, args),
@@ -548,6 +551,8 @@ fn help(cx: &mut Cx) -> Result<(), CmdError> {
             "    Show low level info about `key` and associated value.",
             "PAUSE-CRON <0|1>",
             "    Stop periodic housekeeping, at most until the client disconnects.",
+            "PAUSE-WRITES <milliseconds>",
+            "    Hold the writes of this node's clients, and those to its keys. 0 ends that.",
             "POPULATE <count> [<prefix>] [<size>]",
             "    Create <count> string keys named key:<num>. If <prefix> is specified then",
             "    it is used instead of the 'key' prefix.",

@@ -128,6 +128,8 @@ pub(crate) fn own(state: &State) -> Option<Settings> {
         Id::all().filter(|id| !persistence::DIRECTIVES.contains(id) || is_commanded(*id)),
     ));
     settings.extend(state.import.settings(state.cluster.me()));
+    let pause = state.pause.asked();
+    settings.extend(pause.at(crate::state::unix_ms()).map(|_| pause.entry()));
     Some(settings)
 }
 
@@ -220,6 +222,7 @@ fn users_in(settings: &Agreed) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
 /// passwords that commands have replaced long ago, and may say nothing of its log. Its data may fit only compressed.
 pub(crate) fn adopt_stored(state: &State, stored: Agreed) {
     adopt_persistence(state, &stored);
+    state.pause.adopt(&stored);
     let mut former = Config::default();
     for name in [config::id::COMPRESSION, config::id::CACHE].map(Id::name) {
         if let Some(Some(value)) = stored.get(&Setting::Directive(name.into()))

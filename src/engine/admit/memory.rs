@@ -101,10 +101,6 @@ fn must_wait(context: &RequestContext, room: Room) -> bool {
 /// Evicts keys for a request. `grows` says whether the request may add data.
 #[cold]
 fn evict_for(context: &mut RequestContext, grows: bool) -> Room {
-    // Nothing is evicted during CLIENT PAUSE.
-    if context.state.pause.at(context.clock.unix_ms).is_some() {
-        return Room::Made;
-    }
     let db = context.client.present_db();
     evict::make_room_for(context.state, context.stats, context.clock.unix_ms, db, grows)
 }

@@ -55,8 +55,8 @@ pub(crate) enum Survey {
     Command(OwnedArgs),
     /// Their part in HOTKEYS.
     HotKeys(crate::state::stats::hot_keys::HotKeysAction),
-    /// The lines of MONITOR.
-    Monitor,
+    /// The lines of MONITOR. For MONITOR EACH, each line names its node.
+    Monitor { is_labelled: bool },
 }
 
 /// The parameters of a MIGRATE request.

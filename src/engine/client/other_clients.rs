@@ -1,19 +1,21 @@
-//! What CLIENT LIST, KILL, UNBLOCK and TRACKING leave to be done for the clients of other nodes.
+//! What CLIENT LIST, KILL, UNBLOCK, TRACKING and PAUSE leave to be done for the clients of other nodes.
 //!
 //! Such a command first deals with this node's clients, in its place in a pipeline or transaction. It writes a marker and
 //! its share of the reply. Before the connection sends or runs anything more, it asks the other nodes
 //! (`broadcast/clients.rs`) and replaces both with the whole reply. So no partition is held while a node is awaited, and it
 //! does not matter where the reply ends up in that of a transaction.
 //!
-//! In a transaction, CLIENT KILL and UNBLOCK therefore reach other nodes after all its other commands.
+//! In a transaction, CLIENT KILL and UNBLOCK therefore reach other nodes after all its other commands. CLIENT PAUSE begins
+//! only then, so it never holds its own transaction.
 
-use super::Client;
+use super::{Client, ReplyMode};
 use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::engine::place::redirect;
 use crate::engine::table::command::Cx;
 use crate::ordered::VecSet;
 use crate::state::State;
+use crate::state::clients::pause::Paused;
 use crate::state::clients::{ClientShared, client_flag, first_id};
 use crate::state::pubsub::tracking::Tracker;
 use shoal_protocol::resp::{Args, OwnedArgs, Proto};
@@ -25,6 +27,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) struct OtherClients {
     /// The requests for other nodes, in the order of their replies.
     pub(crate) questions: Vec<Question>,
+    /// The changes of the cluster's pause, in order.
+    pub(crate) pauses: Vec<PauseChange>,
     /// The clients that were killed or unblocked while they waited for a key of another node.
     pub(crate) leaving: Vec<Leaving>,
 }
@@ -40,6 +44,16 @@ pub(crate) struct Question {
     pub(crate) proto: Proto,
     /// For [`Total::Target`]: the tracker that the connection gets back after an error.
     pub(crate) tracker: Option<Arc<Tracker>>,
+}
+
+/// A CLIENT PAUSE or UNPAUSE.
+pub(crate) struct PauseChange {
+    /// Random bytes that stand for its reply in the output.
+    pub(crate) marker: Vec<u8>,
+    /// What to pause, and for how many ms; `None` ends the pause.
+    pub(crate) wanted: Option<(Paused, i64)>,
+    /// Whether the client wants no reply, so that the marker is dropped.
+    pub(crate) is_silent: bool,
 }
 
 /// How the shares of all nodes make one reply.
@@ -104,9 +118,23 @@ pub(crate) fn check_target(cx: &mut Cx, id: u64, tracker: Option<Arc<Tracker>>) 
     cx.out.bulk(b"");
 }
 
+/// Replies to a command that changes the cluster's pause as `wanted`.
+pub(crate) fn change_pause(cx: &mut Cx, wanted: Option<(Paused, i64)>) {
+    let change =
+        PauseChange { marker: write_marker(cx), wanted, is_silent: cx.client.replies != ReplyMode::On };
+    cx.client.pipeline.ends_batch = true;
+    cx.client.request.other_clients.get_or_insert_default().pauses.push(change);
+}
+
+fn write_marker(cx: &mut Cx) -> Vec<u8> {
+    let marker = format!("+{:032x}\r\n", fastrand::u128(..)).into_bytes();
+    cx.out.raw(&marker);
+    marker
+}
+
 /// Whether the client's commands concern the clients of other nodes. Cluster-aware clients ask every node themselves, and a
 /// sentinel is a server of its own.
-fn reaches_others(cx: &Cx) -> bool {
+pub(crate) fn reaches_others(cx: &Cx) -> bool {
     cx.state.cluster.is_on()
         && !redirect::acts_as_shard(cx.state, &cx.client.shared)
         && !cx.client.is_peer()
@@ -114,8 +142,7 @@ fn reaches_others(cx: &Cx) -> bool {
 }
 
 fn add_question<'c>(cx: &'c mut Cx, request: Args, nodes: Vec<NodeId>, total: Total) -> &'c mut Question {
-    let marker = format!("+{:032x}\r\n", fastrand::u128(..)).into_bytes();
-    cx.out.raw(&marker);
+    let marker = write_marker(cx);
     let args = request.iter().map(<[u8]>::to_vec).collect();
     let question = Question { marker, args, nodes, total, proto: cx.out.proto, tracker: None };
     cx.client.pipeline.ends_batch = true;

@@ -32,7 +32,7 @@ pub struct InFlight {
     pub(crate) fetches: Fetches,
     /// Why a request of memcached cannot have its item from upstream, until that is answered.
     pub(crate) refusal: Option<Refusal>,
-    /// What CLIENT LIST, KILL and UNBLOCK have left to be done before their replies may be sent.
+    /// What CLIENT LIST, KILL, UNBLOCK and PAUSE have left to be done before their replies may be sent.
     pub(crate) other_clients: Option<Box<OtherClients>>,
     /// Its length in the input, if it is a plain array of bulk strings whose bytes can be forwarded unchanged. Code
     /// that replaces its arguments must clear this.

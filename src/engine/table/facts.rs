@@ -87,6 +87,8 @@ pub(crate) enum Fact {
     WhileSubscribed,
     /// Unblocks another client.
     Unblocks,
+    /// An operator needs it to end a cluster's pause, which no restart does. So that pause does not hold it.
+    PassesPause,
     /// Does not use up CLIENT CACHING.
     KeepsCaching,
     /// In proxy mode, it need not wait for the replies to earlier requests.

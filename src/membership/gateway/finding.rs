@@ -5,6 +5,8 @@ use super::super::sponsoring::{Sponsorship, Wanted};
 use super::super::{Failure, Membership, decode, encode, identity, kind};
 use crate::cluster::joining::Prepared;
 use crate::cluster::link::{Identity, Sender, Tls};
+use crate::cluster::numbered::Numbered;
+use crate::state::cluster::gateways::Abilities;
 use crate::state::cluster::protection::requires_certificates;
 use crate::transport::control::ANSWER_TIMEOUT;
 use crate::transport::{self, Purpose};
@@ -150,7 +152,8 @@ impl Membership {
             return Err("it has no cluster yet, as is usual while new nodes start together".into());
         };
         let asked_ns = self.now_ns();
-        let grant = decode(&link.request(kind::SPONSOR, &encode(&Wanted::default())?).await?)?;
+        let wanted = Wanted { abilities: Numbered(Abilities::OWN), ..Wanted::default() };
+        let grant = decode(&link.request(kind::SPONSOR, &encode(&wanted)?).await?)?;
         Ok(Some(Found { cluster: (name, key), grant, asked_ns }))
     }
 }

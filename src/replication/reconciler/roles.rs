@@ -16,6 +16,8 @@ impl Reconciler {
     /// Gives each partition its role under `map`, then publishes the map.
     pub fn adopt(&mut self, state: &State, map: Arc<Metadata>, now_ns: u64) -> Vec<Action> {
         let before = state.cluster.map();
+        // A partition that this node takes over must not serve a paused request.
+        state.pause.adopt(&map.settings);
         self.unreplicated = unreplicated::databases(&map);
         state.cluster.read_leases.pledges.follow(&map, self.unreplicated);
         self.readers.note_dropped(state, &before, &map, now_ns);

@@ -35,7 +35,9 @@ pub(crate) struct MemoryWaits {
 
 /// The class of output limits that applies to a connection.
 fn class_of(client: &ClientShared) -> ClientClass {
-    if client.is_subscribed() { ClientClass::PubSub } else { ClientClass::Normal }
+    // Like a subscriber, a monitor is sent more whether it reads or not.
+    let is_pushed_to = client.is_subscribed() || client.has_flag(client_flag::MONITOR);
+    if is_pushed_to { ClientClass::PubSub } else { ClientClass::Normal }
 }
 
 /// The size of unsent replies at which a connection is closed at once, in bytes, if there is such a limit.

@@ -52,6 +52,18 @@ pub(crate) struct Applied {
     pub(crate) settings: u64,
 }
 
+/// What a gateway does that those of earlier releases do not.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Abilities {
+    #[prost(bool, tag = "1")]
+    obeys_pauses: bool,
+}
+
+impl Abilities {
+    /// Those of this release.
+    pub(crate) const OWN: Abilities = Abilities { obeys_pauses: true };
+}
+
 struct Known {
     link: Sender,
     heard_ns: u64,
@@ -59,6 +71,7 @@ struct Known {
     /// No lease that this member has granted it lasts longer.
     leased_until_ns: u64,
     applied: Applied,
+    abilities: Abilities,
 }
 
 impl Known {
@@ -96,6 +109,7 @@ impl Gateways {
             profile: None,
             leased_until_ns: 0,
             applied: Applied::default(),
+            abilities: Abilities::default(),
         };
         let mut all = self.known.lock();
         let known = all.entry(link.peer().node).or_insert_with(new);
@@ -111,10 +125,18 @@ impl Gateways {
     }
 
     /// Records a lease of `length_ns`. Call this before reading the map that goes with it.
-    pub(crate) fn note_lease(&self, link: &Sender, applied: Applied, length_ns: u64, now_ns: u64) {
+    pub(crate) fn note_lease(
+        &self,
+        link: &Sender,
+        applied: Applied,
+        abilities: Abilities,
+        length_ns: u64,
+        now_ns: u64,
+    ) {
         let mut has_advanced = false;
         self.with_heard(link, now_ns, |known| {
             known.leased_until_ns = known.leased_until_ns.max(now_ns + length_ns);
+            known.abilities = abilities;
             has_advanced = std::mem::replace(&mut known.applied, applied) != applied;
         });
         self.asked.increase();
@@ -134,6 +156,14 @@ impl Gateways {
         let all = self.known.lock();
         let leases = all.iter().map(|(node, known)| (*node, known.leased_until_ns));
         leases.filter(|(_, until_ns)| now_ns < *until_ns).collect()
+    }
+
+    /// Whether all gateways that have a lease of this member obey the cluster's pause.
+    pub(crate) fn all_obey_pauses(&self, now_ns: u64) -> bool {
+        self.known
+            .lock()
+            .values()
+            .all(|known| known.abilities.obeys_pauses || known.leased_until_ns <= now_ns)
     }
 
     pub(crate) fn applied_by(&self, node: NodeId) -> Applied {

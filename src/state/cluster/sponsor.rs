@@ -3,10 +3,7 @@
 use super::Cluster;
 use crate::cluster::gateways;
 use crate::cluster::metadata::{Metadata, NodeId};
-use crate::ordered::VecMap;
-use crate::state::clients::ClientShared;
 use crate::state::sync::event_count::EventCount;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -19,8 +16,6 @@ pub(crate) struct Sponsor {
     pub(crate) urgent: EventCount,
     /// How many gateways it knows.
     pub(crate) gateways: AtomicUsize,
-    /// The monitor of each client that watches this gateway through a member, and when it was last read (`broadcast/monitor.rs`).
-    pub(crate) watchers: Mutex<VecMap<u64, (Arc<ClientShared>, u64)>>,
 }
 
 impl Sponsor {

@@ -268,6 +268,10 @@ fn reduce(state: &State, stats: &WorkerStats, now_ms: i64, scope: Scope, excess:
         // A script that exceeds its time limit lets others run, but the keys it has seen must stay.
         return Room::Made;
     }
+    // Nothing is evicted during CLIENT PAUSE.
+    if state.pause.at(now_ms).is_some() {
+        return Room::Made;
+    }
     if state.compression.has_been_on()
         && let Some(room) = state.compress_for_room(scope, &excess)
     {

@@ -3,12 +3,14 @@
 
 use super::work::Runner;
 use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
+use crate::config::features::Features;
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::{reply, table};
 use crate::memory::{self, Permit};
 use crate::state::clients::limits;
 use crate::state::clients::pause::Paused;
+use crate::state::import::is_importer;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::partition::PartitionSet;
@@ -134,6 +136,10 @@ async fn lock_and_work(
     let locked = step.wanted.partitions();
     let lock::Acquired { waited_ns, expired_ms } = lock::acquire(net, step).await?;
     runner.stepped.waited_ns = waited_ns;
+    // A pause may have begun during the waits above.
+    if is_paused(state, step) {
+        return Err(Answer::Paused);
+    }
     if state.cluster.read_leases.are_granted() && matches!(step.end, End::Continue | End::Release) {
         Box::pin(await_earlier_writes(net, locked)).await?;
     }
@@ -225,8 +231,7 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
         return Err(Answer::Elsewhere);
     }
     let is_foreign = step.id.node != state.cluster.me();
-    // This node's own clients were admitted with their requests, which may themselves have begun the pause.
-    if is_foreign && is_paused(state, step) {
+    if is_paused(state, step) {
         return Err(Answer::Paused);
     }
     if grows_any(step, |db| make_room(worker, db) == Room::None || memory::is_short()) {
@@ -255,7 +260,16 @@ fn admit(worker: &Worker, step: &Step) -> Result<Box<Runner>, Answer> {
 /// Whether CLIENT PAUSE applies to `step`. It does not apply to snapshots and moves of regions, which run no commands.
 fn is_paused(state: &State, step: &Step) -> bool {
     let is_for_client = |work: &Work| matches!(work, Work::Call(_) | Work::Defer(..) | Work::Copy { .. });
-    let Some((paused, _)) = state.pause.at(unix_ms()) else { return false };
+    if !state.config.switches.on().any(Features::PAUSE) || is_importer(step.caller.client) {
+        return false;
+    }
+    let pause = if step.id.node != state.cluster.me() {
+        state.pause.at(unix_ms())
+    } else {
+        // A pause of this node alone may have been begun by the very request.
+        state.pause.asked().at(unix_ms()).filter(|_| state.cluster.is_on())
+    };
+    let Some((paused, _)) = pause else { return false };
     if step.writes {
         return true;
     }

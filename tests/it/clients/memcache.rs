@@ -468,14 +468,14 @@ fn a_pause_holds_writes() {
     assert!(began.elapsed() > Duration::from_millis(200));
 }
 
-/// A request that CLIENT PAUSE delays at the item's node must still run and be answered, or the client would take the
+/// A request that a pause delays at the item's node must still run and be answered, or the client would take the
 /// next reply for it.
 #[test]
 fn a_pause_holds_writes_that_come_from_other_nodes() {
     let cluster = Cluster::start(2);
     let key = key_at(&cluster.nodes[1], "k");
     let mut client = cluster.nodes[0].connect_memcached();
-    let paused = cluster.nodes[1].connect().line("CLIENT PAUSE 400 WRITE").expect("a reply");
+    let paused = cluster.nodes[1].connect().line("DEBUG PAUSE-WRITES 400").expect("a reply");
     assert_eq!(paused.to_string(), "+OK");
     let began = std::time::Instant::now();
     assert_eq!(client.line(&format!("set {key} 0 0 1\r\nx")).expect("an answer"), "STORED\r\n");

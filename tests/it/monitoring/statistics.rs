@@ -143,16 +143,15 @@ fn logs_and_monitors_name_the_client() {
     let expected = [&lines[0], &format!("GET {far}"), &lines[1]].map(|line| format!("{addr} shop {line}"));
     assert_eq!(entries[..3], expected);
     assert!(entries.len() == 4 && entries[3].ends_with(&items), "{entries:?}");
-    for start in [format!("{addr}] \"MSET"), format!("{addr}] \"EVAL"), "lua] \"GET".into(), "] \"get".into()]
-    {
-        let line = text(&monitors[0].recv().expect("a line"));
-        assert!(line.contains(&start), "{line} lacks {start}");
+    for monitor in &mut monitors {
+        for start in
+            [format!("{addr}] \"MSET"), format!("{addr}] \"EVAL"), "lua] \"GET".into(), "] \"get".into()]
+        {
+            let line = text(&monitor.recv().expect("a line"));
+            assert!(line.contains(&start), "{line} lacks {start}");
+        }
     }
-    for (node, monitor) in cluster.nodes.iter().zip(&mut monitors).skip(1) {
-        assert_eq!(logged(node), [""; 0]);
-        reply_text(&mut node.connect(), "ECHO first");
-        assert!(text(&monitor.recv().expect("a line")).contains("first"));
-    }
+    cluster.nodes[1..].iter().for_each(|node| assert_eq!(logged(node), [""; 0]));
 }
 
 #[test]

@@ -6,6 +6,8 @@ mod each;
 mod hot_keys;
 mod listings;
 mod meeting;
+mod monitor;
+mod pause;
 mod shard;
 mod zones;
 

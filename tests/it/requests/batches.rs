@@ -81,7 +81,7 @@ fn a_request_that_waits_holds_up_no_other_of_its_message() {
     let cluster = Cluster::start_with(2, &STEADY);
     let key = key_at(&cluster.nodes[1], "count");
     let mut admin = cluster.nodes[1].connect();
-    assert_eq!(says(&mut admin, "CLIENT PAUSE 600000 WRITE"), "+OK");
+    assert_eq!(says(&mut admin, "DEBUG PAUSE-WRITES 600000"), "+OK");
     let mut clients: Vec<Client> = (0..20).map(|_| cluster.nodes[0].connect()).collect();
     for (at, client) in clients.iter_mut().enumerate() {
         client.send(&[if at % 2 == 0 { "INCR" } else { "EXISTS" }, &key]).expect("sent");
@@ -91,7 +91,7 @@ fn a_request_that_waits_holds_up_no_other_of_its_message() {
     }
     // Meanwhile the waits go from the batch to the connections' own tasks.
     assert_eq!(clients[0].recv_within(Duration::from_millis(400)).expect("a connection"), None);
-    assert_eq!(says(&mut admin, "CLIENT UNPAUSE"), "+OK");
+    assert_eq!(says(&mut admin, "DEBUG PAUSE-WRITES 0"), "+OK");
     let mut counts: Vec<_> =
         clients.iter_mut().step_by(2).filter_map(|client| client.recv().ok()?.int()).collect();
     counts.sort_unstable();
@@ -247,7 +247,7 @@ mod long {
         let [mut listener, mut bystander] = [1, 2].map(|at| cluster.nodes[at].connect());
         says(&mut listener, "SUBSCRIBE news");
         says(&mut bystander, "SUBSCRIBE jobs");
-        assert_eq!(says(&mut cluster.nodes[2].connect(), "CLIENT PAUSE 600000 WRITE"), "+OK");
+        assert_eq!(says(&mut cluster.nodes[2].connect(), "DEBUG PAUSE-WRITES 600000"), "+OK");
         // A node gets everything while its subscriptions are new.
         cluster.await_that("the paused node is asked", || {
             let mut publisher = cluster.nodes[0].connect();
@@ -256,7 +256,7 @@ mod long {
             reply.inspect(|reply| assert_eq!(reply.int(), Some(1))).is_some()
         });
         assert!(listener.recv().expect("a message").to_string().contains("text"));
-        assert_eq!(says(&mut cluster.nodes[2].connect(), "CLIENT UNPAUSE"), "+OK");
+        assert_eq!(says(&mut cluster.nodes[2].connect(), "DEBUG PAUSE-WRITES 0"), "+OK");
         // Whoever has been told that it listens misses nothing, from the first message on.
         let mut publisher = cluster.nodes[0].connect();
         for (node, subscribe, publish) in [(2, "SSUBSCRIBE", "SPUBLISH"), (1, "PSUBSCRIBE", "PUBLISH")] {

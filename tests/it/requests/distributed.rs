@@ -147,34 +147,6 @@ fn unread_replies_of_other_nodes_count_as_memory_of_clients() {
     eventually("it is disconnected", || info(&mut client, "evicted_clients") == 1);
 }
 
-/// MONITOR shows all requests of the node's own clients, wherever they run, and none that other nodes forward.
-#[test]
-fn monitors_see_what_the_clients_of_their_node_ask() {
-    let cluster = Cluster::start(3);
-    let mut clients: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
-    let mut monitors: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
-    for monitor in &mut monitors {
-        assert_eq!(monitor.line("MONITOR").expect("a reply").to_string(), "+OK");
-    }
-    let seen = |monitor: &mut Client, what: &str| {
-        let line = monitor.recv().expect("a line").to_string();
-        assert!(line.contains("[0 127.0.0.1:") && line.contains(what), "{what}: {line}{}", cluster.logs());
-    };
-    for i in 0..12 {
-        let asked =
-            [format!("SET a{i} x"), "DBSIZE".into(), "MULTI".into(), format!("GET a{i}"), "EXEC".into()];
-        asked.iter().for_each(|line| drop(clients[0].line(line).expect("a reply")));
-        for line in &asked {
-            let words: Vec<String> = line.split(' ').map(|word| format!("\"{word}\"")).collect();
-            seen(&mut monitors[0], &words.join(" "));
-        }
-    }
-    for (client, monitor) in clients.iter_mut().zip(&mut monitors).skip(1) {
-        client.line("ECHO only").expect("a reply");
-        seen(monitor, "ECHO");
-    }
-}
-
 /// Requests that follow one which waits on another node run when that has ended, without further input from the client.
 #[test]
 fn pipelined_requests_wait_for_a_blocked_request_elsewhere() {

@@ -131,7 +131,7 @@ fn pipelined_requests_wait_for_a_long_script() {
     let mut client = cluster.nodes[0].connect();
     // From now on the script is known to use only its declared key, and is forwarded.
     assert_eq!(client.call(&["EVAL", script, "1", &key, "0"]).expect("a reply").int(), Some(1));
-    let paused = cluster.nodes[1].connect().line("CLIENT PAUSE 300 WRITE").expect("a reply");
+    let paused = cluster.nodes[1].connect().line("DEBUG PAUSE-WRITES 300").expect("a reply");
     assert_eq!(paused.to_string(), "+OK");
     client.send_raw(format!("EVAL \"{script}\" 1 {key} 0.5\r\nGET {key}\r\n").as_bytes()).expect("sent");
     for reply in [":2", "\"2\""] {

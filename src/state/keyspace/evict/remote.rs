@@ -73,7 +73,7 @@ pub(crate) fn relieve(
     node: NodeId,
     bytes: usize,
 ) -> (usize, Room) {
-    if state.scripts.is_busy() {
+    if state.scripts.is_busy() || state.pause.at(now_ms).is_some() {
         return (0, Room::Made);
     }
     let pool = &mut state.eviction.evictor(scope, stats).lock().pool;

@@ -28,6 +28,7 @@ pub(super) async fn three(directives: &[(&str, &str)]) -> ([Node; 3], TempDir) {
             ("dir", dir),
             ("cluster-secret", "of the test"),
             ("requirepass", "secret"),
+            ("enable-debug-command", "yes"),
         ];
         node(&[&own[..], directives].concat())
     };
@@ -160,7 +161,7 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
 
     // Keys are read from a node between this node's part of a flush and that node's.
     warm(&near, &other, 4).await;
-    plain_reply(&nodes[1], "CLIENT PAUSE 60000 WRITE");
+    plain_reply(&nodes[1], "DEBUG PAUSE-WRITES 60000");
     let mut flusher = client(&nodes[0]);
     flusher.send(&["FLUSHALL"]).unwrap();
     eventually("this node is flushed", async || near.near_cache_stats().keys == 0).await;
@@ -168,7 +169,7 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
         !all_are(&near, None).await && near.near_cache_stats().keys > 0
     })
     .await;
-    plain_reply(&nodes[1], "CLIENT UNPAUSE");
+    plain_reply(&nodes[1], "DEBUG PAUSE-WRITES 0");
     flusher.recv().unwrap();
     follows(&near, None, "a late flush").await;
 

@@ -107,7 +107,7 @@ mod long {
         let mut writer = gateways[0].connect();
         // The writes are to meet open links.
         assert_eq!(says(&mut writer, &format!("MGET {slow} {fast}")), "[nil nil]");
-        assert_eq!(says(&mut cluster.nodes[0].connect(), "CLIENT PAUSE 60000 WRITE"), "+OK");
+        assert_eq!(says(&mut cluster.nodes[0].connect(), "DEBUG PAUSE-WRITES 60000"), "+OK");
         writer.send_raw(format!("SET {slow} 1\r\nSET {fast} 1\r\n").as_bytes()).expect("sent");
         let mut reader = cluster.nodes[1].connect();
         cluster

@@ -108,7 +108,8 @@ fn a_monitor_of_all_nodes_sees_gateways_and_their_silence() {
                 "{line:?}"
             );
         }
-        assert!(!client.call(&["EXISTS", &"k".repeat(5 << 20)]).expect("a reply").is_error());
+        // Its line has four times the size, which is more than a node keeps.
+        assert!(!client.call(&["EXISTS", &"\0".repeat(9 << 20)]).expect("a reply").is_error());
         await_news(&mut monitor, &format!("+UNREACHABLE node {name}"));
         await_news(&mut monitor, &format!("+REACHED node {name}"));
         signal(&gateways[0], "STOP");

@@ -101,12 +101,12 @@ mod long {
         lines.iter().for_each(|line| assert_block_is_left_out(here, &http, line));
 
         run(here, &["CONFIG SET latency-monitor-threshold 100", "CONFIG RESETSTAT"]);
+        let mut monitor = here.connect();
+        monitor.line("MONITOR").expect("a reply");
         // Without a majority, the failover cannot end before the test lets it.
         signal(&cluster.nodes[1], "STOP");
         signal(&cluster.nodes[2], "KILL");
         cluster.await_that("its lease has ended", || http.get("/health/ready").status != 200);
-        let mut monitor = here.connect();
-        monitor.line("MONITOR").expect("a reply");
         let mut shared = here.connect();
         shared.send(&["GET", &far]).expect("sent");
         std::thread::scope(|scope| {

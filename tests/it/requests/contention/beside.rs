@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_testkit::Server;
 
-use super::load::{CLIENTS, Kind, Load};
+use super::load::{Kind, Load};
 use super::{heated, order, three};
 use crate::harness::asking::says;
 use crate::harness::text;
@@ -74,13 +74,12 @@ fn no_transaction_undoes_a_set_or_a_flush() {
 #[test]
 fn a_pause_stops_the_writes_and_lets_reads_pass() {
     let (cluster, load) = heated(&[]);
-    cluster.nodes.iter().for_each(|node| order(node, "CLIENT PAUSE 600000 WRITE"));
+    order(&cluster.nodes[1], "CLIENT PAUSE 600000 WRITE");
     let before = load.keys.audit(&cluster.nodes[0]);
     for node in cluster.nodes.iter().cycle().take(30) {
-        // Each client may have had one write under way.
-        assert!(load.keys.audit(node) <= before + CLIENTS as i64);
+        assert_eq!(load.keys.audit(node), before);
     }
-    cluster.nodes.iter().for_each(|node| order(node, "CLIENT UNPAUSE"));
+    order(&cluster.nodes[2], "CLIENT UNPAUSE");
     load.stop(&cluster).assert_exact(&cluster);
 }
 

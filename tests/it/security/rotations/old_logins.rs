@@ -150,7 +150,7 @@ mod long {
         void.iter_mut().for_each(|client| send(client, "SET forbidden v\r\nAUTH rotating old"));
         let mut monitor = session(node, "replaced");
         assert!(!says(&mut monitor, "CONFIG GET cluster-secret").contains("the-secret"));
-        assert_eq!(says(&mut monitor, "MONITOR"), "+OK");
+        assert_eq!(says(&mut monitor, "MONITOR EACH"), "+OK");
         let mut valid = session(node, "rotating");
         send(&mut valid, "SET allowed v");
 

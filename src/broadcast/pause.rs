@@ -1,0 +1,59 @@
+//! Carries out CLIENT PAUSE and UNPAUSE for a whole cluster (`state/clients/pause.rs`).
+//!
+//! The leader merges the request into the metadata (`membership/users.rs`). As for a change of users, the reply then waits until
+//! each member has that map or is down, and each gateway has it or has lost its lease. Whoever gets a lease later has the map first.
+
+use super::users;
+use crate::cluster::metadata::Outcome;
+use crate::engine::error::CmdError;
+use crate::state::clients::pause::{Paused, Period};
+use crate::state::{State, unix_ms};
+use crate::worker::Worker;
+use bytes::Bytes;
+use std::rc::Rc;
+
+/// Follows the version in [`kind::SETTLED`](crate::transport::data::kind::SETTLED) if the answer is to wait for the pause.
+pub(super) const SUBJECT: u8 = 2;
+/// The answer of a member that obeys the cluster's pause, as do its gateways. That of 0.4.0 is empty.
+const OBEYED: &[u8] = &[1];
+
+const OUTDATED: CmdError = CmdError::new(
+    "ERR a node or gateway of an earlier release does not follow the cluster's pause; finish the upgrade first",
+);
+const UNREACHABLE: CmdError =
+    CmdError::new("CLUSTERDOWN not all nodes answer, so nothing is paused; see CLUSTER STATUS");
+const UNCONFIRMED: CmdError =
+    CmdError::new("UNKNOWN not all nodes have confirmed the change of the pause, which may yet take effect");
+
+/// Pauses all nodes for `timeout_ms`.
+pub(crate) async fn begin(worker: &Rc<Worker>, mode: Paused, timeout_ms: i64) -> Result<(), CmdError> {
+    // Most failures show here, before anything is paused. And the wait for a node that has just died does not use up the timeout.
+    confirm(worker, 0, UNREACHABLE).await?;
+    share(worker, Period::new(mode, unix_ms().saturating_add(timeout_ms))).await
+}
+
+/// Ends the pause at all nodes.
+pub(crate) async fn end(worker: &Rc<Worker>) -> Result<(), CmdError> {
+    share(worker, Period::default()).await
+}
+
+async fn share(worker: &Rc<Worker>, period: Period) -> Result<(), CmdError> {
+    match worker.state.cluster.agree_on(vec![period.entry()]).await {
+        Some(Outcome::Set(version)) => confirm(worker, version, UNCONFIRMED).await,
+        _ => Err(UNCONFIRMED),
+    }
+}
+
+/// Waits until every node with a lease obeys the pause of the map's `version`. Fails with `late` if that takes too long.
+async fn confirm(worker: &Rc<Worker>, version: u64, late: CmdError) -> Result<(), CmdError> {
+    let answers = users::answers(worker, version, SUBJECT, applied_here(&worker.state, version)).await;
+    if answers.ok_or(late)?.iter().all(|answer| *answer == OBEYED) { Ok(()) } else { Err(OUTDATED) }
+}
+
+/// Waits until this node and its gateways have the pause of the map's `version`. Returns the answer for whoever has asked.
+pub(super) async fn applied_here(state: &State, version: u64) -> Bytes {
+    // The users of a map are applied after its pause.
+    users::applied_here(state, version).await;
+    state.pause.is_noticed().await;
+    if state.cluster.gateways.all_obey_pauses(state.cluster.now_ns()) { OBEYED.into() } else { Bytes::new() }
+}
