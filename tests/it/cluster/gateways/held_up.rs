@@ -82,11 +82,11 @@ mod long {
         assert_eq!(reply_after(Duration::ZERO, 1), ":7770001");
     }
 
-    /// The nodes drop the records of a gateway that is silent for a minute, and would then run the request anew. So it stops asking
-    /// after half that time.
+    /// The nodes drop the records of a gateway that is silent for a minute, and would then run the request anew. So after half that time,
+    /// a missing record proves nothing.
     #[test]
-    fn a_request_is_not_sent_again_after_a_long_pause() {
-        let reply = reply_after(Duration::from_secs(31), 1);
+    fn a_request_does_not_run_again_after_a_long_pause() {
+        let reply = reply_after(Duration::from_secs(90), 1);
         assert!(reply.starts_with("-UNKNOWN"), "{reply}");
     }
 

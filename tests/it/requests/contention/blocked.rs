@@ -48,8 +48,10 @@ mod long {
         // While its target is locked, the client cannot take the element.
         let held = Held::start(&cluster, "EVAL", "llen", [&target, &other], 0);
         order(&cluster.nodes[1], &format!("RPUSH {list} job"));
+        // Only a script that has long held other keys need not leave the list to the client.
         let script = format!(
-            "redis.log(redis.LOG_WARNING, 'has taken ' .. redis.call('lpop', '{list}')) while true do end"
+            "local began = os.clock() + redis.call('strlen', '{{{list}}}own') repeat until os.clock() - began > 1.1 \
+             redis.log(redis.LOG_WARNING, 'has taken ' .. redis.call('lpop', '{list}')) while true do end"
         );
         let mut taker = cluster.nodes[2].connect();
         taker.send(&["EVAL", &script, "0"]).expect("sent");
