@@ -1,11 +1,12 @@
 //! Replies do not wait for a silent replica once a third node keeps what it lacks. The replica gets that if it takes over.
 
 use crate::history::Call;
-use crate::world::{MS, Setting};
+use crate::stories::Cast;
+use crate::world::{MS, Setting, World};
 use crate::{checks, clients, faults, network, node, stories};
 
-/// Pauses a replica, writes to its primary, and kills that before the replica's lease ends.
-fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>) {
+/// Pauses a replica, writes to its primary, and kills that before the replica's lease ends. Then comes what happens `afterwards`.
+fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>, afterwards: fn(&mut World, Cast)) {
     let setting = Setting { nodes: 3, copies: 2, witness, reads_locally: false, ..Setting::of(seed) };
     let mut w = crate::start_calm(setting);
     w.run_while(|w| (w.group.last().keepers.len() < 3).then(|| "not all keep hints".into()));
@@ -20,6 +21,7 @@ fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>) {
     assert!(clients::is_idle(&w) && w.clients.unanswered == 0, "seed {seed}: replies wait for the replica");
     assert!(checks::contents(&w, cast.heir, cast.partition).1.is_empty());
     node::stop(&mut w, cast.primary);
+    afterwards(&mut w, cast);
 
     w.run_while(|w| {
         (!checks::serves(w, cast.heir, cast.partition)).then(|| "the replica does not serve".into())
@@ -34,10 +36,26 @@ fn lose_primary_of_silent_replica(seed: u64, witness: Option<usize>) {
 
 #[test]
 fn writes_without_a_silent_replica_outlive_their_primary() {
-    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None));
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None, |_, _| {}));
 }
 
 #[test]
 fn a_witness_keeps_writes_for_a_silent_replica() {
-    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, Some(2)));
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, Some(2), |_, _| {}));
+}
+
+/// The primary returns without its memory, so only the third node has the write. It refuses connections as a dead one would.
+#[test]
+fn a_hint_holder_behind_a_firewall_is_waited_for_while_it_is_up() {
+    let reject_third = |w: &mut World, cast: Cast| {
+        node::restart(w, cast.primary);
+        for _ in 0..10_000 {
+            if w.group.last().primary(cast.partition) == Some(w.nodes[cast.heir].id) {
+                return network::reject(w, cast.heir, 3 - cast.heir - cast.primary, 150 * MS);
+            }
+            w.run_ms(1);
+        }
+        panic!("the replica is not promoted");
+    };
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None, reject_third));
 }

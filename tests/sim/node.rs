@@ -647,7 +647,7 @@ fn ask_positions(w: &mut World, at: usize, id: NodeId, questions: Vec<Question>)
         let refuses = told.is_none() && network::refuses(w, at, consensus::place(id));
         let node = &mut w.nodes[at];
         if refuses {
-            node.copies.note_refusal(id);
+            node.copies.note_refusal(&node.state, id);
         }
         follower::take_over(&node.state, id, &questions, told.as_deref().unwrap_or_default());
         let now_ns = node.state.cluster.now_ns();

@@ -30,7 +30,7 @@ pub(super) struct Promotion {
     hint_holders: VecSet<NodeId>,
     /// The nodes asked so far, and their answers; `None` while an answer is outstanding.
     answers: VecMap<NodeId, Option<Answer>>,
-    /// Hint holders that refuse connections: their processes have ended, or a firewall is in between.
+    /// Hint holders that are down and refuse connections: their processes have ended, or a firewall is in between.
     pub(super) refusing: VecSet<NodeId>,
     /// Hint holders that [are gone](hint_holders::is_gone).
     pub(super) gone: VecSet<NodeId>,
@@ -126,8 +126,12 @@ impl Reconciler {
             .filter(move |node| self.reported.contains(&(number, assignment.period(), *node)))
     }
 
-    /// Records that `node`, which did not answer, refuses connections.
-    pub fn note_refusal(&mut self, node: NodeId) {
+    /// Records that `node`, which did not answer, refuses connections. That counts only once it is down: until then, only a firewall may
+    /// be between these two nodes.
+    pub fn note_refusal(&mut self, state: &State, node: NodeId) {
+        if state.cluster.map().is_up(node) {
+            return;
+        }
         for promotion in self.promoting.values_mut() {
             promotion.refusing.insert(node);
         }
