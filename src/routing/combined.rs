@@ -39,6 +39,8 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     if state.are_events_heard() && !may_publish {
         return None;
     }
+    // Only the release says where messages stand among events. Without it, the event of a later write to a key could come first.
+    let may_publish = may_publish && !state.are_events_heard();
     let mut overlaps = Overlaps::new(state, caller);
     let fits = |args: Args| {
         table::find(args).is_ok_and(|row| {
