@@ -15,6 +15,7 @@ mod binary;
 mod disabled;
 mod dump;
 mod forward;
+mod get;
 mod item;
 mod meta;
 mod permission;
@@ -40,9 +41,9 @@ use crate::state::warm::Access;
 pub(crate) use admin::flush_due;
 pub(crate) use forward::binary_delete;
 pub(crate) use item::limits;
-use item::{Outcome, Storing, Value, Version};
+use item::{Outcome, Storing, Version};
 use shoal_protocol::memcache::binary::{Frame, Request as BinaryRequest, Status};
-use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens, WireKey, write};
+use shoal_protocol::memcache::{Fault, KeyScratch, Request, WireKey, write};
 use shoal_protocol::resp::{Args, Output};
 use stats::Form;
 
@@ -51,9 +52,6 @@ pub(crate) const MEMCACHED_VERSION: &str = "1.6.45";
 
 /// Size of the output in bytes at which it is sent before processing continues.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
-
-/// Number of items of a `get` that are prefetched at once.
-const AHEAD: usize = 16;
 
 /// The progress of a request that could not be completed yet.
 #[derive(Default)]
@@ -227,8 +225,10 @@ fn writes(request: &Request) -> bool {
 
 fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress) -> Flow {
     match *request {
-        Request::Get { keys, with_cas } => get(context, keys, with_cas, None, progress),
-        Request::Gat { exptime, keys, with_cas } => get(context, keys, with_cas, Some(exptime), progress),
+        Request::Get { keys, with_cas } => get::get(context, keys, with_cas, None, progress),
+        Request::Gat { exptime, keys, with_cas } => {
+            get::get(context, keys, with_cas, Some(exptime), progress)
+        }
         Request::Store { store, data } => {
             let storing = Storing {
                 verb: store.verb,
@@ -291,46 +291,89 @@ fn on_key<'s>(
     access: Access,
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
-    let (mut located, stamp) =
-        (located(key, context.client.request.located), context.state.keyspace.sharding_stamp());
-    if !Keyspace::is_by_slot(stamp) {
-        located.partition = context.state.keyspace.correct(context.client.db, key, located.partition);
-    }
+    let stamp = context.state.keyspace.sharding_stamp();
+    let located = locate(context, key, stamp);
     let guard = context.state.keyspace.try_enter(located.partition);
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding_stamp() == stamp) else {
         return Flow::Contended;
     };
-    let cluster = &context.state.cluster;
     let held = Held::from_buf([(located.partition, guard)]);
-    let partition = &held[0].1;
-    let is_copy = cluster.is_on() && !partition.is_led();
-    let may_run = if is_copy {
-        context.client.request.item_read.is_some_and(|read| leased::may_read_item(context, key, read, &held))
+    if let Some(flow) = obstacle(context, key, access, false, &held, 0) {
+        return flow;
+    }
+    let mut keys = context.keys(held, Routed::from_buf([located]));
+    if let Some(flow) = use_item(context, &mut keys, key, 0, access, work) {
+        return flow;
+    }
+    keys.note_states();
+    if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
+        keys.note_read(context.client, key, Args::new(&[], &[]));
+    }
+    settle::unlock(context, &mut keys);
+    Flow::Next
+}
+
+/// Where `key` lies under the sharding with this `stamp`.
+#[inline(always)]
+fn locate(context: &RequestContext, key: &[u8], stamp: u64) -> Located {
+    let mut located = located(key, context.client.request.located);
+    if !Keyspace::is_by_slot(stamp) {
+        located.partition = context.state.keyspace.correct(context.client.db, key, located.partition);
+    }
+    located
+}
+
+/// Why `key` cannot be used here now, if there is a reason. Its partition has the index `at` among the `held` ones.
+#[inline(always)]
+fn obstacle(
+    context: &mut RequestContext,
+    key: &[u8],
+    access: Access,
+    is_one_of_several: bool,
+    held: &Held<'_>,
+    at: usize,
+) -> Option<Flow> {
+    let (state, cluster, (number, partition)) = (context.state, &context.state.cluster, &held[at]);
+    let may_run = if cluster.is_on() && !partition.is_led() {
+        let may_read = |read| leased::may_read_item(context, key, read, std::array::from_ref(&held[at]));
+        context.client.request.item_read.is_some_and(may_read)
     } else {
-        let is_stale = || is_late(context.client, partition) || is_misrouted(context.state, context.client);
-        !cluster.is_on() || (!is_stale() && cluster.has_lease() && !cluster.is_stuck(partition))
+        let is_stale = || is_late(context.client, partition) || is_misrouted(state, context.client);
+        let may_tear = || is_one_of_several && forward::may_tear(context, partition, key);
+        !cluster.is_on()
+            || (!is_stale() && cluster.has_lease() && !cluster.is_stuck(partition) && !may_tear())
     };
     if !may_run {
         context.client.refuse();
-        return Flow::Contended;
+        return Some(Flow::Contended);
     }
-    let mode = if access == Access::Read { Mode::Read } else { Mode::Write };
     if partition.is_misfiled() {
-        return locked::await_refiling(&held);
+        return Some(locked::await_refiling(held));
     }
-    if partition.ledger().is_some()
-        && let Some(ticket) = locked::await_item(context.state, context.client, key, mode, &held)
-    {
-        return Flow::Wait(ticket);
-    }
+    partition.ledger()?;
+    let mode = if access == Access::Read { Mode::Read } else { Mode::Write };
+    locked::await_item(state, context.client, (*number, key), mode, is_one_of_several, held).map(Flow::Wait)
+}
+
+/// Calls `work` for `key`, unless its item has to be fetched from upstream. Its partition has the index `at` among those of `keys`.
+#[inline(always)]
+fn use_item<'s>(
+    context: &mut RequestContext<'s, '_>,
+    keys: &mut Keys<'s>,
+    key: &[u8],
+    at: usize,
+    access: Access,
+    work: impl FnOnce(&mut Keys<'s>, &mut Output),
+) -> Option<Flow> {
+    let partition = &keys.held()[at].1;
+    let is_copy = context.state.cluster.is_on() && !partition.is_led();
     if partition.counts_requests() {
         partition.count_request(context.client.db, key, false);
     }
-    let mut keys = context.keys(held, Routed::from_buf([located]));
     if context.state.warm.is_on()
-        && let Some(flow) = warm::load(context.client, &mut keys, key, access)
+        && let Some(flow) = warm::load(context.client, keys, key, access)
     {
-        return flow;
+        return Some(flow);
     }
     let watchers = &context.state.memcache.watchers;
     if watchers.want(Topic::Fetchers) {
@@ -342,82 +385,12 @@ fn on_key<'s>(
         context.stats.local_reads.add(1);
         (keys.looks_only, before) = (true, keys.item_use(key));
     }
-    work(&mut keys, context.out);
+    work(keys, context.out);
+    keys.looks_only = false;
     if let Some(before) = before {
         keys.report_item_use(key, before);
     }
-    keys.note_states();
-    if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
-        keys.note_read(context.client, key, Args::new(&[], &[]));
-    }
-    settle::unlock(context, &mut keys);
-    Flow::Next
-}
-
-/// `get`, `gets`, `gat`, `gats`. Processes one key at a time, so that a long list holds no lock for long.
-#[inline]
-fn get(
-    context: &mut RequestContext,
-    keys: Tokens,
-    with_cas: bool,
-    exptime: Option<i64>,
-    progress: &mut Progress,
-) -> Flow {
-    let done = progress.answered();
-    let several = { keys }.nth(1).is_some();
-    if several && context.state.upstreams.is_on() && need_fetches(context, keys.skip(done)) {
-        return Flow::Wait(context.client.request.fetches.ticket());
-    }
-    let access = if exptime.is_some() { Access::Update } else { Access::Read };
-    let mut ahead = keys.skip(done);
-    for (at, key) in keys.enumerate().skip(done) {
-        if several && (at - done).is_multiple_of(AHEAD) {
-            ahead.by_ref().take(AHEAD).for_each(|key| prefetch(context, key));
-        }
-        if is_full(context) {
-            *progress = Progress::Keys(at);
-            return Flow::Full;
-        }
-        let flow = on_key(context, key, access, |keys, out| {
-            let sent = item::read(keys, key, with_cas, exptime.is_some(), |found| {
-                let (flags, cas) = (found.client_flags, with_cas.then_some(found.cas));
-                match found.value {
-                    Value::Bytes(data) => write::value(out, key, flags, cas, data),
-                    Value::Shared(data) => write::value_shared(out, key, flags, cas, data),
-                }
-            });
-            if let (Ok(true), Some(exptime)) = (&sent, exptime) {
-                item::expire(keys, key, item::expiry_ms(exptime, keys.now_ms));
-            }
-            if !several {
-                out.raw(sent.map_or_else(Fault::line, |_| write::END));
-            }
-        });
-        // An item that cannot be fetched does not keep the others back.
-        if flow != Flow::Next && context.client.request.refusal.take_if(|_| several).is_none() {
-            *progress = if several { Progress::Keys(at) } else { Progress::Fresh };
-            return flow;
-        }
-    }
-    // In a request for several keys, a value of the wrong type does not keep those of the others back.
-    if several {
-        context.out.raw(write::END);
-    }
-    Flow::Next
-}
-
-/// Whether a `get` has to wait for some of `keys` from upstream, all of which are fetched at once.
-#[cold]
-fn need_fetches<'k>(context: &mut RequestContext, keys: impl Iterator<Item = &'k [u8]>) -> bool {
-    let (state, client) = (context.state, &mut *context.client);
-    keys.filter(|key| state.needs_fetch(client.db, key, &mut client.request.fetches) == Some(true)).count()
-        > 0
-}
-
-/// Prefetches the item at `key`; see [`Keys::prefetch`].
-fn prefetch(context: &RequestContext, key: &[u8]) {
-    let key = Located::new(key);
-    context.state.keyspace.prefetch(key.partition, context.client.db, key.hash);
+    None
 }
 
 /// Rejects a value that is too large. With `evict`, deletes the existing item, which the client could mistake

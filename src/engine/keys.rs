@@ -26,6 +26,7 @@ mod restored;
 mod scripted;
 mod text;
 pub mod tracking;
+mod unchanged;
 mod undo;
 mod warm;
 mod whole;

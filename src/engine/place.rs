@@ -1,8 +1,8 @@
 //! The stage that decides where a request runs: here, on one other node, on several, or at upstream servers.
 //!
 //! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
-//! keys, commands that Redis defines key by key (MGET, DEL, ...) are split. Commands on the whole keyspace go
-//! to all serving nodes. Requests that cannot be split without breaking their guarantees are
+//! keys, reads that Redis defines key by key (MGET, EXISTS, ...) are split, and validated. Reads of the whole keyspace go
+//! to all serving nodes. Other requests for several nodes are
 //! [`distributed`] transactions. `waves.rs` decides when a request of a pipeline may go, and `way.rs` where.
 //!
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
@@ -47,7 +47,7 @@ use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
 use distributed::{Distributed, runs_script};
-use forwarded::{Forwarded, Part, Parts, Requester, Target};
+use forwarded::{Forwarded, Part, Parts, Requester, Target, Validation};
 use messages::Placement;
 use shoal_protocol::resp::Args;
 use smallvec::{SmallVec, smallvec};
@@ -322,7 +322,7 @@ fn is_spread(command: &Command, args: Args) -> bool {
     matches!(command.spread, Spread::Keys(stride, _) if (args.len() - 1).is_multiple_of(stride))
 }
 
-/// Splits a request by the nodes that serve its keys.
+/// Splits a read or a WATCH by the nodes that serve its keys.
 fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     // WATCH takes the `else` branch. Its row is not `Spread::Keys`, as transactions and upstream servers need it whole.
     let (stride, merge) =
@@ -344,7 +344,7 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
         let index = nodes.iter().position(|other| *other == node).unwrap_or_else(|| {
             let mut part = Part::new(Target::Partition(partition), command, args.first(1));
             part.requests[0].reserve(keys * stride, bytes);
-            parts.push(Part { is_recorded: command.may_change(), places: Vec::with_capacity(keys), ..part });
+            parts.push(Part { places: Vec::with_capacity(keys), ..part });
             nodes.push(node);
             nodes.len() - 1
         });
@@ -355,5 +355,6 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     for arg in common {
         parts.iter_mut().for_each(|part| part.requests[0].push(arg));
     }
-    push(context, parts, merge);
+    let validation = Validation::of(context.state, count).filter(|_| !command.is(Fact::Watches));
+    push(context, parts, merge).validation = validation;
 }

@@ -98,13 +98,14 @@ pub(super) fn answer(context: &mut RequestContext, row: &Row, keys: &mut Keys) {
 /// Records the answer to a peer's request, which is all of the output, and [releases](release) the partitions.
 #[inline(always)]
 pub(crate) fn unlock(context: &mut RequestContext, keys: &mut Keys) {
-    // A request that waits has no answer yet, whatever it has changed.
-    if let Caller::Peer(peer) = &mut context.client.caller
-        && peer.attempt.request != 0
-        && !peer.refused
-        && context.client.request.blocked.is_none()
-    {
-        peer.is_unrecorded = !keys.record(peer.attempt, context.out);
+    if let Caller::Peer(peer) = &mut context.client.caller {
+        if peer.is_validated {
+            context.client.report.note_unchanged(keys.unchanged());
+        }
+        // A request that waits has no answer yet, whatever it has changed.
+        if peer.attempt.request != 0 && !peer.refused && context.client.request.blocked.is_none() {
+            peer.is_unrecorded = !keys.record(peer.attempt, context.out);
+        }
     }
     release(context, keys);
 }

@@ -6,6 +6,7 @@
 use super::flight::Flight;
 use super::outcome::Failure;
 use super::pending::resend::Resender;
+use super::pending::validation::Reread;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
@@ -403,14 +404,15 @@ impl<'a> Batch<'a> {
                 None => ask_all(self.worker, self.client, sent, self.routed_under(sent)),
             };
             let mut done = 0;
-            let mut resender = Resender::default();
+            let (mut resender, mut reread) = (Resender::default(), Reread::default());
             while let Some(request) = sent.split_off_first_mut() {
                 let parts = &mut asked[done..][..request.parts.len()];
                 done += parts.len();
                 let place = places.next().expect("one for each request");
+                reread.apply(&self.worker.state, request, parts);
                 let (answer, was_sent_alone) = match ready_answer(request, parts, &mut self.client.report) {
                     Some(answer) => (answer, false),
-                    None => self.await_answer(request, place, parts, sent).await,
+                    None => self.await_answer(request, place, parts, sent, &mut reread).await,
                 };
                 numbers.note_answer(&answer);
                 let length = answer.len();
@@ -444,6 +446,7 @@ impl<'a> Batch<'a> {
         place: usize,
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
+        reread: &mut Reread,
     ) -> (Bytes, bool) {
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut awaiting = AnswerWait::begin(self.client, number);
@@ -468,6 +471,9 @@ impl<'a> Batch<'a> {
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let was_sent_alone = pending.lone_answers > 0;
+        if pending.has_read_again {
+            reread.add(&self.worker.state, request);
+        }
         self.client.request.later_requests = 0;
         (self.conclude(request, place, awaiting, answer), was_sent_alone)
     }
@@ -586,7 +592,7 @@ fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut R
     let ([_], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
         return None;
     };
-    if request.is_silent {
+    if request.is_silent || request.validation.is_some() {
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {

@@ -7,6 +7,7 @@
 
 use super::here::try_read;
 use super::merge::merge;
+use super::pending::validation;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_capacity, large, without_report,
@@ -16,7 +17,7 @@ use crate::config::{id, notify};
 use crate::engine::client::Client;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target, recycle};
 use crate::engine::place::owes;
-use crate::engine::record::report::Report;
+use crate::engine::record::report::{Detail, Report};
 use crate::engine::settle::messages;
 use crate::engine::table::command::Merge;
 use crate::memory::ALWAYS_ALLOWED;
@@ -102,10 +103,29 @@ impl Flight {
         if matches!(self.local, LocalParts::Due) {
             self.local = self.read_local(worker, client);
         }
-        match &mut self.local {
-            LocalParts::Read(reads) => reads.waits.poll(task),
-            local => Poll::Ready(matches!(local, LocalParts::Nothing)),
-        }
+        let is_complete = match &mut self.local {
+            LocalParts::Read(reads) => ready!(reads.waits.poll(task)),
+            local => matches!(local, LocalParts::Nothing),
+        };
+        Poll::Ready(is_complete && (!client.pipeline.waves.has_wide || self.is_valid(worker, client, task)))
+    }
+
+    /// Whether all reads of several parts [pass](validation::passes). All answers must have arrived.
+    #[inline(never)]
+    fn is_valid(&mut self, worker: &Worker, client: &Client, task: &mut Context<'_>) -> bool {
+        let reads = if let LocalParts::Read(reads) = &self.local { Some(&reads.answers) } else { None };
+        let (mut asked, mut local) = (self.asked.iter_mut(), reads.into_iter().flatten());
+        let mut report = Report::default();
+        client.pipeline.forwarded.iter().all(|request| {
+            report.begin(Detail::Off);
+            for asked in asked.by_ref().take(request.parts.len()) {
+                match asked.as_mut().map(|asked| asked.reply.poll_ref(task)) {
+                    Some(Poll::Ready(Ok(answer))) => _ = report.read(answer),
+                    _ => local.next().into_iter().for_each(|(_, own)| report.append(own)),
+                }
+            }
+            validation::passes(&worker.state, request, &report)
+        })
     }
 
     /// Runs this node's parts.

@@ -24,6 +24,8 @@ const IS_FOLLOWED: u8 = 64;
 const HOLDS: u8 = 2;
 /// In the same byte: see [`RequestHeader::reads_copy`].
 const READS_COPY: u8 = 4;
+/// In the same byte: see [`RequestHeader::is_validated`]. A node of 0.4.0 then answers in RESP2, but such an answer is read again.
+const IS_VALIDATED: u8 = 8;
 /// In the byte of the kind: [`Again::first_known`] follows the length of the user's name.
 const HAS_FIRST_KNOWN: u8 = 128;
 /// In the byte of the kind: [`RequestHeader::regions`] is present, just before the user's name.
@@ -65,6 +67,8 @@ pub struct RequestHeader<'h> {
     pub holds: bool,
     /// Whether a replica may answer the request. Only gateways ask for that.
     pub(crate) reads_copy: bool,
+    /// Whether the report has to say for how long the keys have been unchanged.
+    pub(crate) is_validated: bool,
     /// The id of its connection at the sending node.
     pub client: u64,
     /// Which request this is, if it is recorded.
@@ -187,6 +191,7 @@ impl<'h> RequestHeader<'h> {
         let kind = kind | if self.regions != 0 { HAS_REGIONS } else { 0 };
         let flags = self.flags | if self.attempt.is_followed { IS_FOLLOWED } else { 0 };
         let proto = u8::from(self.proto == Proto::Resp3) | if self.holds { HOLDS } else { 0 };
+        let proto = proto | if self.is_validated { IS_VALIDATED } else { 0 };
         put(&[proto | if self.reads_copy { READS_COPY } else { 0 }, kind, flags]);
         put(&self.client.to_le_bytes());
         put(&self.attempt.request.to_le_bytes());
@@ -227,11 +232,12 @@ impl<'h> RequestHeader<'h> {
             db: u32::from_le_bytes(*db),
             known: u64::from_le_bytes(*known),
             regions,
-            proto: if proto & !(HOLDS | READS_COPY) == 1 { Proto::Resp3 } else { Proto::Resp2 },
+            proto: if proto & 1 != 0 { Proto::Resp3 } else { Proto::Resp2 },
             kind,
             flags: flags & !IS_FOLLOWED,
             holds: proto & HOLDS != 0,
             reads_copy: proto & READS_COPY != 0,
+            is_validated: proto & IS_VALIDATED != 0,
             client: u64::from_le_bytes(*client),
             attempt: Attempt {
                 request: u64::from_le_bytes(*request),
@@ -273,6 +279,7 @@ mod tests {
             flags: REPORTS | flags,
             holds: true,
             reads_copy: true,
+            is_validated: true,
             client,
             attempt: Attempt { request, before: 0, is_followed },
             again: Again::default(),
@@ -314,6 +321,7 @@ mod tests {
                     flags,
                     holds: kind == Kind::Transaction,
                     reads_copy: kind == Kind::Single,
+                    is_validated: kind == Kind::Memcached,
                     client,
                     attempt,
                     again,

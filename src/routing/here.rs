@@ -112,9 +112,9 @@ impl<'a> LocalRun<'a> {
         let LocalRun { request, part, proxy, out } = self;
         let regions =
             if matches!(part.target, Target::Node(_)) { None } else { Some(request.sharding.version) };
-        let holds = request.caller.holds;
-        proxy.caller =
-            Caller::Peer(Peer { cover: part.target.cover(), regions, attempt, holds, ..Peer::default() });
+        let (cover, holds, is_validated) =
+            (part.target.cover(), request.caller.holds, request.validation.is_some());
+        proxy.caller = Caller::Peer(Peer { cover, regions, attempt, holds, is_validated, ..Peer::default() });
         proxy.report.begin(Detail::wanted(&worker.state));
         // The part may have waited for longer than a lease lasts.
         proxy.conditions.lease.begin(&worker.state.cluster);

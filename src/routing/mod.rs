@@ -349,6 +349,7 @@ fn header<'r>(
         flags: flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag).sum::<u8>() | more,
         holds: caller.holds,
         reads_copy: run.reads_copy,
+        is_validated: request.validation.is_some(),
         client: caller.client,
         attempt: run.attempt,
         again,

@@ -454,7 +454,7 @@ fn act_for_requester(
         // What the request runs is checked against the rights of this user.
         name => client.user = state.acl.user(name).ok_or(Refused::User)?,
     }
-    let RequestHeader { cover, known, attempt, holds, reads_copy, .. } = *asked;
+    let RequestHeader { cover, known, attempt, holds, reads_copy, is_validated, .. } = *asked;
     let regions = Some(asked.regions);
     client.caller = client::Caller::Peer(client::Peer {
         cover,
@@ -463,6 +463,7 @@ fn act_for_requester(
         attempt,
         holds,
         reads_copy,
+        is_validated,
         ..client::Peer::default()
     });
     client.tracking = None;

@@ -3,10 +3,11 @@
 pub(super) mod resend;
 mod retry;
 mod split;
+pub(super) mod validation;
 
 use super::merge::{is_unserved, merge};
 use super::outcome::Failure;
-use super::run::{Numbers, Run};
+use super::run::Numbers;
 use super::{Asked, UNKNOWN, multiget, own_script};
 use crate::command::script;
 use crate::engine::client::{Client, Ending, Watching};
@@ -16,7 +17,6 @@ use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::merge::Scanned;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
-use crate::engine::table::facts::Fact;
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::transport::CONNECT_TIMEOUT;
@@ -25,13 +25,10 @@ use crate::worker::codec::MEMCACHED_ERROR;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
 use resend::{Resender, Slot};
-use shoal_protocol::resp::{OwnedArgs, Proto};
+use shoal_protocol::resp::OwnedArgs;
 use smallvec::smallvec;
 use std::rc::Rc;
 use std::time::Instant;
-
-/// The push that invalidates all keys.
-const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 /// A forwarded request whose answer is awaited.
 pub(crate) struct PendingRequest<'a> {
@@ -53,6 +50,8 @@ pub(crate) struct PendingRequest<'a> {
     pub(super) failure: &'a mut Option<Failure>,
     /// How many of its parts have taken a round trip of their own. What follows such a part is [sent again](resend) together.
     pub(super) lone_answers: usize,
+    /// Whether it has failed its [`validation`], and has been read again.
+    pub(super) has_read_again: bool,
 }
 
 impl<'a> PendingRequest<'a> {
@@ -74,6 +73,7 @@ impl<'a> PendingRequest<'a> {
             given_up: PartitionSet::default(),
             failure,
             lone_answers: 0,
+            has_read_again: false,
         }
     }
 
@@ -83,7 +83,7 @@ impl<'a> PendingRequest<'a> {
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
         }
-        let mut answers = self.resolve_all(&request.parts, asked, None).await;
+        let mut answers = self.resolve_all(&request.parts, asked).await;
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;
         }
@@ -98,13 +98,8 @@ impl<'a> PendingRequest<'a> {
         if let Some(conclude) = super::rounds::conclusion(request) {
             answer = Box::pin(self.conclude(conclude, answer)).await;
         }
-        if answer == b"+OK\r\n"
-            && request.caller.proto == Proto::Resp3
-            && is_flush(request)
-            && self.tracks_itself()
-        {
-            // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
-            answer.splice(..0, *FLUSHED);
+        if self.is_invalid(&answer) {
+            return Box::pin(self.read_under_locks()).await;
         }
         if request.merge == Merge::MoreItems {
             let args = request.parts[0].requests[0].as_args();
@@ -121,30 +116,16 @@ impl<'a> PendingRequest<'a> {
         answer
     }
 
-    /// Gets the answers to `parts`, some of which have been `asked`. If they are pieces of a part that may have run, `recalled` is its retry state.
-    async fn resolve_all(
-        &mut self,
-        parts: &[Part],
-        asked: &mut [Option<Asked>],
-        recalled: Option<Run>,
-    ) -> Vec<Vec<u8>> {
+    /// Gets the answers to `parts`, some of which have been `asked`.
+    async fn resolve_all(&mut self, parts: &[Part], asked: &mut [Option<Asked>]) -> Vec<Vec<u8>> {
         let mut answers = Vec::with_capacity(parts.len());
         let mut resender = Resender::default();
         for (at, part) in parts.iter().enumerate() {
             let own = asked[at].take();
             let lone_answers_before = self.lone_answers;
-            answers.push(match recalled {
-                Some(run) => {
-                    Box::pin(self.resolve_run(part, own.as_ref().map_or(run, |own| own.run), own)).await
-                }
-                None => self.resolve(part, own).await,
-            });
-            // The whole part's outcome is unknown now, and each further piece might wait for a silent node.
-            if recalled.is_some() && answers[at] == UNKNOWN {
-                break;
-            }
+            answers.push(self.resolve(part, own).await);
             if self.lone_answers > lone_answers_before && at + 1 < parts.len() {
-                let previous = Slot { request: self.request, part, later: self.later, recalled };
+                let previous = Slot { request: self.request, part, later: self.later };
                 Box::pin(resender.send_parts(
                     self.worker,
                     self.client,
@@ -156,11 +137,6 @@ impl<'a> PendingRequest<'a> {
             }
         }
         answers
-    }
-
-    /// Whether invalidations go to the client's own connection.
-    fn tracks_itself(&self) -> bool {
-        self.client.tracking.as_ref().is_some_and(|tracked| tracked.tracker.redirect.is_none())
     }
 
     /// Gets the answer to a part from whichever node serves it in the end. If that node does not know the
@@ -290,12 +266,6 @@ impl<'a> PendingRequest<'a> {
         }
         [MEMCACHED_ERROR, &error[1..]].concat()
     }
-}
-
-/// Whether a request is a FLUSHALL or a FLUSHDB.
-fn is_flush(request: &Forwarded) -> bool {
-    let row = || table::find(request.parts.first()?.requests.first()?.as_args()).ok();
-    request.merge == Merge::Same && row().is_some_and(|row| row.is(Fact::Flushes))
 }
 
 /// A part as a distributed transaction, if it is a whole request on keys.

@@ -38,10 +38,6 @@ impl Run {
         let recorded_in = |partition| Again { partition, age_ms: age_ms(), first_known: Some(self.version) };
         match part.target {
             Target::Partition(partition) if self.attempt.before > 0 => recorded_in(partition),
-            // A part for several partitions is retried for one at a time.
-            Target::Partitions(only) if self.attempt.before > 0 => {
-                recorded_in(only.iter().next().unwrap_or(0))
-            }
             _ => Again::default(),
         }
     }
@@ -102,14 +98,17 @@ impl Drop for Numbers {
 
 /// How many of `requests` may be on their way at once. A change waits for the answers to earlier reads of its keys that no
 /// record can hold: if these were sent again, they would see it. Most such changes are in a later wave already.
+/// A read that fails its validation runs again in spite of any record, and so may all reads behind it.
 pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
     if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(part_changes) {
         return requests.len();
     }
     let mut unrecorded = Footprints::default();
     let mut footprints = Vec::new();
+    let mut may_run_again = false;
     for (at, request) in requests.iter().enumerate() {
         let db = request.caller.db;
+        may_run_again |= request.validation.is_some();
         for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
             let has_one_record =
                 part.is_recorded && part.places.len() <= 1 && matches!(part.target, Target::Partition(_));
@@ -124,7 +123,7 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
                 if unrecorded.meet(&footprints) {
                     return at;
                 }
-            } else if is_unrecordable_read(state, db, part) {
+            } else if may_run_again || is_unrecordable_read(state, db, part) {
                 match state.keyspace.sharding().home(db) {
                     Some(_) => footprints.push(Footprint::All),
                     None => footprint::of_part(state, part, &mut footprints),

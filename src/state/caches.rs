@@ -150,6 +150,11 @@ impl Caches {
         self.named.load(Acquire)
     }
 
+    /// Whether database `db` is a cache that keeps stale values.
+    pub(crate) fn keeps_stale(&self, db: usize) -> bool {
+        self.named() & bit(db) != 0 && self.rules(db).stale_ms > 0
+    }
+
     /// The databases that have a quota.
     #[inline(always)]
     pub(crate) fn limited(&self) -> u64 {

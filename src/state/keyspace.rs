@@ -180,14 +180,6 @@ impl Keyspace {
         (0..=u8::MAX).all(|partition| self.enter_soon(partition).is_some())
     }
 
-    /// Prefetches the entry that probably has hash `h`, if its partition is free.
-    #[inline]
-    pub(crate) fn prefetch(&self, partition: u8, db: usize, h: u32) {
-        if let Some(partition) = self.glance(partition) {
-            partition.dbs[db].prefetch(h);
-        }
-    }
-
     /// Enters all of `partitions` (ascending, without duplicates) or none. If it needs several, it waits its turn, but
     /// not for a long script or command.
     pub(crate) fn try_enter_all(&self, partitions: impl Iterator<Item = u8>) -> Option<Held<'_>> {

@@ -25,6 +25,7 @@ pub(crate) mod read_leases;
 pub(crate) mod recent;
 mod record;
 pub(crate) mod restored;
+mod stability;
 pub(crate) mod staging;
 mod stream;
 pub(crate) mod tail;
@@ -137,6 +138,8 @@ pub struct Replication {
     pub(crate) staged: Staged,
     /// The answers to requests from other nodes, kept so that a retry does not run twice.
     pub completions: Completions,
+    /// At the primary: for how long its keys have been unchanged.
+    pub(crate) stability: stability::Stability,
     /// The latest changes, for copies that have missed them. It comes last, as only its beginning is prefetched.
     pub(crate) history: History,
 }
@@ -154,6 +157,7 @@ impl Replication {
             is_whole: false,
             stream: 0,
             history: History::with_limit(history::MIN_BYTES),
+            stability: Default::default(),
             incoming: None,
             was_dropped_for_memory: false,
             recent: Recent::default(),
@@ -366,6 +370,8 @@ impl Replication {
         self.history.advance(id);
         if !self.changed.is_empty() {
             self.remember_changed();
+        } else {
+            self.stability.note_sent();
         }
         if let Some(tail) = &mut self.tail {
             tail.push((previous, id), &self.effects, self.referred.iter().map(|argument| argument.text()));
@@ -492,6 +498,7 @@ impl Replication {
     pub(crate) fn begin_to_serve(&mut self, partition: u8) {
         debug_assert!(!self.is_syncing(), "a replica that catches up would count as in sync");
         self.role = Role::Primary;
+        self.stability.note_all();
         if self.made_in != self.epoch {
             self.send(partition, None, Haste::Now);
         }
@@ -516,6 +523,7 @@ impl Replication {
     /// Writes the entry that clears database `db`, before the partition is served.
     pub(crate) fn note_cleared(&mut self, partition: u8, db: usize) {
         self.history.forget();
+        self.stability.note_all();
         effect::write_clear(&mut self.effects, db);
         self.commit(partition);
     }

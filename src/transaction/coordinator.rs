@@ -3,6 +3,7 @@
 
 mod combined;
 mod freeze;
+mod locking;
 mod watches;
 mod way;
 
@@ -97,6 +98,8 @@ pub struct Coordinator<'a> {
     has_lost_locks: bool,
     /// How many attempts have ended because their time was too early.
     late_attempts: u32,
+    /// For how long the next attempt may wait for the locks of whole partitions.
+    patience: Duration,
     /// False once an ordered attempt has needed more than it had planned.
     may_order: bool,
     /// False once memory has run out while copies were fetched for several commands at once.
@@ -140,6 +143,7 @@ impl<'a> Coordinator<'a> {
             has_conflicted: false,
             has_lost_locks: false,
             late_attempts: 0,
+            patience: locking::FIRST_PATIENCE,
             may_order: true,
             may_postpone: true,
             foresight: Foresight::default(),
@@ -308,6 +312,7 @@ impl<'a> Coordinator<'a> {
         self.require_client()?;
         let plan = Plan::of(attempt.state(), &attempt.sharding, self.client.db, request);
         self.report = Report::default();
+        attempt.is_divisible = request.is_bulk();
         if let Some(decider) = self.begin(attempt, request, &plan).await? {
             self.require_client()?;
             return Box::pin(self.delegate(attempt, request, decider, &plan.joined, has_waited)).await;
@@ -349,7 +354,10 @@ impl<'a> Coordinator<'a> {
         self.origin.memory.borrow_mut().hand_over(self.connection);
         let state = attempt.state();
         let stats = attempt.net().worker().stats();
-        attempt.used.report(state);
+        // Batches of unrelated keys are no reason to gather their prefix at one node.
+        if !request.is_bulk() {
+            attempt.used.report(state);
+        }
         report::count_scripted(state, stats, &mut self.client, &self.report);
         stats.hits.add(attempt.hits);
         stats.misses.add(attempt.misses);

@@ -1,7 +1,7 @@
 //! Clients that flush the keys of `clients.rs`, and that change these in transactions, with and without WATCH.
 //!
-//! A flush is not atomic across nodes, so nothing is promised about several keys. Each request becomes an operation in the
-//! history of every key that it concerns, and some order must explain each of these histories (`history.rs`).
+//! Each request becomes an operation in the history of every key that it concerns, and some order must explain each of these
+//! histories (`history.rs`). `bulk.rs` checks that a flush is atomic.
 
 use crate::consensus::place;
 use crate::history::{Call, Op};
@@ -27,9 +27,10 @@ pub fn begin(w: &mut World) {
 fn flush(w: &mut World, session: Session) {
     let line = ["FLUSHALL", "FLUSHDB"][w.rng.usize(..2)];
     sessions::send(w, session, vec![line.into()], |w, (_, replies)| {
-        // A flush that finds no node for some keys has still removed others.
         let reply = if let Said::Reply(reply) = &replies.all[0] { Some(&reply[..]) } else { None };
-        (0..w.clients.keys.len()).for_each(|key| record(w, key, Call::Flush, replies.sent, reply));
+        if replies.all[0] != Said::Nobody {
+            (0..w.clients.keys.len()).for_each(|key| record(w, key, Call::Flush, replies.sent, reply));
+        }
         sessions::go_on(w, FLUSH_PAUSE_MS, flush);
     });
 }
@@ -86,7 +87,7 @@ fn record(w: &mut World, key: usize, call: Call, asked: u64, reply: Option<&[u8]
     w.clients.keys[key].history.push(Op { call, asked, heard: reply.map(|reply| (w.now, reply.to_vec())) });
 }
 
-/// A node may get a flush for two partitions while it serves only one. It refuses the request, which is sent again and
+/// A node may get a flush of a 0.4.0 node for two partitions while it serves only one. It refuses the request, which is sent again and
 /// again. If it emptied that one each time, a single FLUSHALL would remove keys that clients have written anew.
 #[test]
 fn a_flush_that_is_refused_removes_nothing() {

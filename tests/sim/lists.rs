@@ -31,6 +31,8 @@ pub struct Lists {
     pub history: Vec<Operation>,
     /// How many elements have been given out.
     pub elements: Element,
+    /// The replies that have shown a part of a command on several keys (`bulk.rs`).
+    pub torn: Vec<String>,
 }
 
 /// The commands for some steps, of which the last one's reply tells their results.

@@ -8,6 +8,7 @@
 #![cfg(target_os = "linux")]
 
 mod ambushes;
+mod bulk;
 mod catching_up;
 mod checks;
 mod clients;
@@ -269,6 +270,11 @@ fn pipelines_watches_and_pops_are_strictly_serializable_under_all_faults() {
 }
 
 #[test]
+fn commands_on_several_keys_are_atomic_under_all_faults() {
+    run_seeds(|seed| Setting::with_workload(seed, Workload::Bulk), 20);
+}
+
+#[test]
 fn requests_keep_their_order_and_their_user_under_all_faults() {
     run_seeds(|seed| Setting::with_workload(seed, Workload::Pipelines), 20);
 }
@@ -282,7 +288,7 @@ fn messages_invalidations_and_ttls_hold_under_all_faults() {
 #[test]
 fn without_faults_no_request_fails() {
     for seed in seeds(8) {
-        for workload in [Workload::Pipelines, Workload::Messages] {
+        for workload in [Workload::Pipelines, Workload::Messages, Workload::Bulk] {
             let mut w = start_calm(Setting::with_workload(seed, workload));
             sessions::begin(&mut w);
             w.run_ms(3000);
@@ -387,8 +393,9 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
 
 #[test]
 fn one_seed_gives_one_run() {
-    let with_workloads = [Workload::Lists, Workload::Flushes, Workload::Pipelines, Workload::Messages]
-        .map(|workload| Setting::with_workload(1, workload));
+    let with_workloads =
+        [Workload::Lists, Workload::Bulk, Workload::Flushes, Workload::Pipelines, Workload::Messages]
+            .map(|workload| Setting::with_workload(1, workload));
     for setting in (1..=3)
         .map(Setting::of)
         .chain([Setting::with_accounts(1), Setting::with_hot_keys(1)])

@@ -90,7 +90,7 @@ fn member(node: &Node) -> Member {
 
 fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
     let (operated, memory, workload) = (setting.persistence.zip(dir), setting.memory, setting.workload);
-    let databases = if workload == Some(Workload::Pipelines) { "2" } else { "1" };
+    let databases = if matches!(workload, Some(Workload::Pipelines | Workload::Bulk)) { "2" } else { "1" };
     let mut directives = vec![("save", ""), ("appendfsync", "always"), ("databases", databases)];
     if workload == Some(Workload::Messages) {
         directives.push(("notify-keyspace-events", "E$"));

@@ -4,7 +4,7 @@
 
 use crate::sockets::{self, Said, Socket};
 use crate::world::{MS, Then, World};
-use crate::{expiry, flushes, hot, lists, messages, pipelines, tracking, transfers};
+use crate::{bulk, expiry, flushes, hot, lists, messages, pipelines, tracking, transfers};
 use shoal_testkit::Value;
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub enum Workload {
     /// See `lists.rs`.
     Lists,
+    /// See `bulk.rs`.
+    Bulk,
     /// See `flushes.rs`.
     Flushes,
     /// See `hot.rs`.
@@ -98,6 +100,7 @@ impl Counts {
             Workload::Lists => self.pops,
             Workload::Flushes => self.flushes,
             Workload::Hot => self.answered,
+            Workload::Bulk => return self.flushes > 0,
             Workload::Pipelines => return self.answered > 0,
             Workload::Messages => return self.messages > 0 && self.invalidations > 0 && self.expiries > 0,
         };
@@ -135,6 +138,7 @@ impl Sessions {
 pub fn begin(w: &mut World) {
     match w.setting.workload {
         Some(Workload::Lists) => lists::begin(w),
+        Some(Workload::Bulk) => bulk::begin(w),
         Some(Workload::Flushes) => flushes::begin(w),
         Some(Workload::Hot) => hot::begin(w),
         Some(Workload::Pipelines) => pipelines::begin(w),
@@ -151,6 +155,7 @@ pub fn begin(w: &mut World) {
 pub fn end(w: &mut World) {
     match w.setting.workload {
         Some(Workload::Lists) => lists::end(w),
+        Some(Workload::Bulk) => bulk::end(w),
         Some(Workload::Flushes | Workload::Pipelines) => await_all(w),
         Some(Workload::Messages) => {
             await_all(w);

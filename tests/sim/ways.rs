@@ -58,6 +58,7 @@ impl Way {
             ],
             Workload::Pipelines => &[Retried, Combined, ScriptStrayed, ReadLocally],
             Workload::Lists | Workload::Messages => &[Retried, Combined],
+            Workload::Bulk => &[Locked, ReadOnly, ReadLocally],
             Workload::Flushes => &[Retried, Compressed],
         }
     }

@@ -1,6 +1,6 @@
 //! Commands on whole databases: list keys, count them, delete or swap databases.
 //!
-//! KEYS, SCAN and RANDOMKEY visit one partition after another. The upper 32 bits of a SCAN cursor are the
+//! SCAN and RANDOMKEY visit one partition after another. The upper 32 bits of a SCAN cursor are the
 //! number of the partition, the lower 32 bits the cursor within it. Every key that is present during the
 //! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
 //! keys of one slot, only the partition of that slot is searched. Warm mode adds keys: see `upstream.rs`.
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fact(Fact::RunsOnEach)
         .fact(Fact::AskedOfEachNode)
         .spread(Spread::Partitions(Merge::Sum))
-        .flags(flags([flag::READONLY, flag::FAST, flag::WHOLE]))
+        .flags(flags([flag::READONLY, flag::FAST, flag::WHOLE, flag::ATOMIC]))
         .categories(category::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .doc("1.0.0", "", "Returns the number of keys in the database."),
@@ -98,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .in_proxy(InProxy::Passed)
         .fact(Fact::AskedOfEachNode)
         .spread(Spread::Partitions(Merge::Concat))
+        .flags(flags([flag::READONLY, flag::WHOLE, flag::ATOMIC]))
         .categories(category::KEYSPACE.or(category::DANGEROUS))
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .complexity("O(N)")

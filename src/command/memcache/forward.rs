@@ -9,12 +9,12 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::page::Page;
 use crate::engine::memcache::{DELETE, part};
 use crate::engine::place::await_transactions;
-use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, by_primary};
+use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, Validation, by_primary};
 use crate::engine::place::leased::{self, ItemRead};
 use crate::engine::place::{owes, waves};
 use crate::engine::table::command::Merge;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::PartitionSet;
+use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
 use crate::state::sync::ticket::Ticket;
@@ -145,9 +145,8 @@ fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
     if !context.state.cluster.leads(partition) {
         let may_read_copies = context.state.cluster.read_leases.allows(context.client.db);
         return context.client.request.item_read.filter(|_| may_read_copies).is_some_and(|read| {
-            let held =
-                context.state.keyspace.try_enter(partition).map(|guard| Held::from_buf([(partition, guard)]));
-            held.is_some_and(|held| leased::may_read_item(context, key, read, &held))
+            let guard = context.state.keyspace.try_enter(partition);
+            guard.is_some_and(|guard| leased::may_read_item(context, key, read, &[(partition, guard)]))
         });
     }
     !context.client.pipeline.queues_own()
@@ -197,6 +196,14 @@ pub(crate) fn binary_delete(key: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// Whether a client's `get` of several keys would see a change of `key` that a replica lacks. Only a forwarded one can wait for that under
+/// locks.
+pub(super) fn may_tear(context: &RequestContext, partition: &Partition, key: &[u8]) -> bool {
+    context.client.request.item_read.is_some()
+        && !context.client.is_peer()
+        && leased::is_unconfirmed(context.state, partition, key)
+}
+
 /// Forwards a `get` of the keys after the first `answered` ones.
 fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &str, raw: &[u8]) -> bool {
     let (state, db, reads) = (context.state, context.client.db, verb.len() <= "gets".len());
@@ -204,7 +211,13 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
     if let (0, Some(only), None) = (answered, rest.next(), rest.next()) {
         return one(context, only, raw, !reads);
     }
-    if keys.skip(answered).all(|key| is_served(context, state.keyspace.partition_of(db, key), key)) {
+    let may_run_here = |key| {
+        let number = state.keyspace.partition_of(db, key);
+        let may_tear =
+            || state.keyspace.try_enter(number).is_some_and(|partition| may_tear(context, &partition, key));
+        is_served(context, number, key) && !(state.cluster.read_leases.are_granted() && may_tear())
+    };
+    if keys.skip(answered).all(may_run_here) {
         return false;
     }
     let (map, mut count) = (state.cluster.local_map(), 0);
@@ -235,7 +248,7 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
         })
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
-    push(context, parts, merge, 0);
+    push(context, parts, merge, 0).validation = Validation::of(state, count).filter(|_| reads);
     context.client.pipeline.waves.has_wide = true;
     true
 }

@@ -589,6 +589,7 @@ fn cluster(cx: &mut Cx, text: &mut Vec<u8>) {
     line(text, "shoal_transactions_locked", cluster.coordinated.locked.sum());
     line(text, "shoal_transactions_ordered", cluster.coordinated.ordered.sum());
     line(text, "shoal_requests_combined", cluster.coordinated.combined.sum());
+    line(text, "shoal_reads_repeated", cluster.coordinated.reread.sum());
     line(text, "shoal_transaction_conflicts", cluster.coordinated.conflicts.sum());
     line(text, "cluster_files_disagree", cx.state.declared.disagreeing());
     line(text, "shoal_zones", zones::all(map).len());

@@ -206,7 +206,7 @@ fn cost_of_coordinating(command: &Command, args: Args, is_queued: bool) -> usize
         keys += 1;
         bytes += args.get(at).map_or(0, <[u8]>::len);
     });
-    let is_atomic = keys > 1 && !matches!(command.spread, Spread::Keys(..));
+    let is_atomic = keys > 1 && (command.may_change() || !matches!(command.spread, Spread::Keys(..)));
     if is_atomic || is_queued || command.flags.has(flag::SCRIPT) { bytes * COORDINATED_KEY_COPIES } else { 0 }
 }
 

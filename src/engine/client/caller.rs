@@ -38,6 +38,8 @@ pub struct Peer {
     pub(crate) lacks_script: bool,
     /// Whether its messages wait for a release: see `settle/messages.rs`.
     pub(crate) holds: bool,
+    /// Whether its report has to say for how long its keys have been unchanged: see `routing/pending/validation.rs`.
+    pub(crate) is_validated: bool,
     /// Whether a replica may answer it: see `routing/nearby.rs`.
     pub(crate) reads_copy: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
@@ -56,6 +58,7 @@ impl Default for Peer {
             is_unrecorded: false,
             lacks_script: false,
             holds: false,
+            is_validated: false,
             reads_copy: false,
             strayed: None,
         }

@@ -34,6 +34,7 @@ impl Keys<'_> {
             if let Some(cover) = peer.cover {
                 self.cover(cover, peer.known);
             }
+            // Only a node of 0.4.0 splits such a change.
             if peer.attempt.request != 0
                 && (matches!(command.spread, Spread::Keys(..)) || changes_at_once(command))
             {

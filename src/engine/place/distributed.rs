@@ -36,6 +36,11 @@ pub(crate) fn runs_script(command: &Command) -> bool {
     command.flags.has(flag::SCRIPT) && !command.keys.is_empty()
 }
 
+/// Whether a command changes its keys one by one, as MSET and DEL do.
+pub(crate) fn is_bulk_write(command: &Command) -> bool {
+    matches!(command.spread, Spread::Keys(..)) && command.may_change()
+}
+
 /// Whether a request is about its own connection or node. If it were forwarded in a transaction, it would
 /// subscribe or name the proxy client, or return that client's id.
 pub(crate) fn concerns_connection(command: &Command) -> bool {
@@ -82,12 +87,18 @@ impl Distributed {
     /// Whether a command may change several keys at once, so that replicas must get all of its changes or
     /// none.
     pub(crate) fn changes_several(row: &Row) -> bool {
-        runs_script(row.command) || row.command.spread == Spread::Together
+        runs_script(row.command) || row.command.spread == Spread::Together || is_bulk_write(row.command)
     }
 
     /// The fingerprint of the script that a request runs, if any.
     pub(crate) fn called(row: &Row, args: Args) -> Option<u64> {
         if runs_script(row.command) { args.get(1).map(Scripts::fingerprint) } else { None }
+    }
+
+    /// Whether it is one command that works key by key, or on all keys.
+    pub(crate) fn is_bulk(&self) -> bool {
+        let is_spread = |row: &Row| matches!(row.command.spread, Spread::Keys(..) | Spread::Partitions(_));
+        self.kind == RequestKind::Single && self.requests.iter().all(|(row, _)| is_spread(row))
     }
 
     /// Whether it depends on watched keys.

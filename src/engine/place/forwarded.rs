@@ -7,8 +7,10 @@ use crate::cluster::metadata::{Metadata, NodeId};
 pub(crate) use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::footprint::{self, Footprint};
 use crate::engine::table::{self, spec};
 use crate::memory;
+use crate::state::State;
 use crate::state::cluster::LocalMap;
 use crate::state::keyspace::partition::{PartitionSet, Sharding};
 use crate::state::regions::flushes::Flush;
@@ -16,6 +18,7 @@ use shoal_protocol::resp::{Args, Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 /// Maximum size of the answers that a connection waits for at once, estimated from earlier answers.
@@ -200,19 +203,44 @@ pub struct Forwarded {
     pub(crate) is_counted: bool,
     /// Whether a replica near this gateway may answer it: see `routing/nearby.rs`.
     pub(crate) may_read_copy: bool,
+    /// Set if it is a read whose parts have to show one instant.
+    pub(crate) validation: Option<Validation>,
     /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
     pub(crate) wave: u16,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub(crate) distributed: Option<Box<Distributed>>,
     /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
     pub(crate) sharding: Sharding,
-    /// Set if it is a flush, during which no key may move.
+    /// Set if it is memcached's `flush_all`, during which no key may move.
     pub(crate) flush: Option<Flush>,
     /// Who has sent it, with its user, database and protocol.
     pub(crate) caller: Requester,
 }
 
+/// What the answers to a read are checked against: see `routing/pending/validation.rs`.
+#[derive(Clone, Copy)]
+pub(crate) struct Validation {
+    /// How many keys it names, or how many partitions it covers if it names none.
+    pub(crate) count: NonZeroUsize,
+    pub(crate) placed_ns: u64,
+}
+
+impl Validation {
+    /// For a read of `count` keys or partitions that is placed now. A single one needs none.
+    pub(crate) fn of(state: &State, count: usize) -> Option<Validation> {
+        let count = NonZeroUsize::new(count).filter(|count| count.get() > 1)?;
+        Some(Validation { count, placed_ns: state.cluster.now_ns() })
+    }
+}
+
 impl Forwarded {
+    /// What its parts read or change.
+    pub(crate) fn footprints(&self, state: &State) -> Vec<Footprint> {
+        let mut all = Vec::new();
+        self.parts.iter().for_each(|part| footprint::of_part(state, part, &mut all));
+        all
+    }
+
     /// Whether every partition that it may need has a node under `map`. A distributed request may need any partition.
     pub(crate) fn is_served(&self, map: &LocalMap) -> bool {
         map.is_all_served()
@@ -229,6 +257,7 @@ impl Forwarded {
             is_silent: false,
             is_counted: true,
             may_read_copy: false,
+            validation: None,
             wave: 0,
             distributed: None,
             sharding: Sharding::default(),

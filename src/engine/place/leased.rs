@@ -14,8 +14,8 @@ use crate::engine::table::uses::has_unnamed_keys;
 use crate::engine::table::{Row, spec};
 use crate::state::State;
 use crate::state::caches::bit;
-use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
+use crate::state::keyspace::{Guard, Held};
 use crate::state::replication::read_leases::ReadLease;
 use crate::state::replication::{Role, Waits};
 use crate::state::scripts::Scripts;
@@ -51,7 +51,7 @@ pub(crate) enum ItemRead {
 pub(super) fn may_run(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
     command.flags.any(flag::READONLY.or(flag::SCRIPT))
         && may_run_all(context, [(command, args)].into_iter(), held)
-        && !(is_atomic_read(context, command, args, held) && sees_uncommitted(context.state, held))
+        && !may_tear(context, command, args, held)
 }
 
 /// The same for a transaction with this `queue`.
@@ -61,12 +61,40 @@ pub(super) fn may_exec(context: &RequestContext, queue: &[(&'static Row, OwnedAr
         && !sees_uncommitted(context.state, held)
 }
 
+/// Whether a command that runs here now [might see](sees_uncommitted) a write which a replica lacks. For a bulk read only its own keys
+/// count, and a peer's is validated by the client's node instead.
+#[inline]
+pub(super) fn may_tear(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
+    if !is_atomic_read(context, command, args, held) {
+        return false;
+    }
+    if !matches!(command.spread, Spread::Keys(..)) {
+        return sees_uncommitted(context.state, held);
+    }
+    let mut has_any = false;
+    if !context.client.is_peer() && sees_uncommitted(context.state, held) {
+        spec::visit(command, args, &mut |at, _| {
+            let own = context.state.keyspace.partition_of(context.client.db, &args[at]);
+            let found = held.binary_search_by_key(&own, |(number, _)| *number);
+            has_any =
+                has_any || found.is_ok_and(|index| is_unconfirmed(context.state, &held[index].1, &args[at]));
+        });
+    }
+    has_any
+}
+
+/// Whether this node is the primary of `partition`, and a replica may still answer with an older state of `key`.
+pub(crate) fn is_unconfirmed(state: &State, partition: &Partition, key: &[u8]) -> bool {
+    state.cluster.read_leases.are_granted()
+        && partition.is_led()
+        && partition.unchanged_since_ns(Some(hash(key))).is_none()
+}
+
 /// Whether a command sees the keys of several `held` partitions at one instant, in a database that replicas may read.
 #[inline]
 pub(super) fn is_atomic_read(context: &RequestContext, command: &Command, args: Args, held: &Held) -> bool {
     held.len() > 1
         && command.flags.any(flag::READONLY.or(flag::SCRIPT))
-        && !matches!(command.spread, Spread::Keys(..))
         && command.inspect.longest_wait(args).is_none()
         && context.state.cluster.read_leases.may_have_readers(context.client.db)
 }
@@ -106,7 +134,12 @@ pub(crate) fn may_call(keys: &Keys, command: &Command, args: Args) -> bool {
 }
 
 /// Whether this node may answer a `read` of memcached from the `held` partition.
-pub(crate) fn may_read_item(context: &RequestContext, key: &[u8], read: ItemRead, held: &Held) -> bool {
+pub(crate) fn may_read_item(
+    context: &RequestContext,
+    key: &[u8],
+    read: ItemRead,
+    held: &[(u8, Guard); 1],
+) -> bool {
     // The primary chooses which reader refreshes an item.
     let accepts = |item: &Entry| {
         (read == ItemRead::Value || item.cas() != 0)
@@ -137,7 +170,7 @@ fn lease_of(partition: &Partition) -> Option<&ReadLease> {
 
 /// Whether all `held` partitions are here, and the client's database may be read from copies.
 #[inline]
-fn has_copies(context: &RequestContext, held: &Held) -> bool {
+fn has_copies(context: &RequestContext, held: &[(u8, Guard)]) -> bool {
     context.state.cluster.read_leases.allows(context.client.db)
         && held.iter().all(|(_, partition)| {
             partition
@@ -193,7 +226,7 @@ pub(super) fn is_plain_read(state: &State, command: &Command, args: Args) -> boo
 
 /// Whether the client may read the `held` partitions now. If only a lease is missing, it is asked for.
 #[inline]
-fn has_leases(context: &RequestContext, held: &Held) -> bool {
+fn has_leases(context: &RequestContext, held: &[(u8, Guard)]) -> bool {
     let (state, client) = (context.state, &*context.client);
     if client.peer().is_some_and(|peer| !peer.reads_copy)
         || needs_primary(context)

@@ -59,11 +59,12 @@ pub(super) fn of_command(
     held: &Held<'_>,
 ) -> Passage {
     let all = declared(state, client.db, command, args, held);
-    let is_by_key =
-        is_one_key(&all) || matches!(command.spread, Spread::Keys(..)) || command.is(Fact::Watches);
+    // The client's node validates a part of a split read, and cannot run it alone as a distributed transaction.
+    let is_part = client.is_peer() && matches!(command.spread, Spread::Keys(..));
+    let is_by_key = is_one_key(&all) || (is_part && held.len() > 1) || command.is(Fact::Watches);
     let manner = if is_by_key && !command.flags.has(flag::SCRIPT) {
         Manner::KeyByKey
-    } else if command.flags.has(flag::BLOCKING) {
+    } else if is_part || command.flags.has(flag::BLOCKING) {
         Manner::Draining
     } else {
         Manner::Atomic
@@ -129,18 +130,20 @@ pub(super) fn of_transaction(
     pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held, has_expired)
 }
 
-/// A ticket if a request of memcached has to wait before it uses `key` of the `held` partition in this `mode`.
+/// A ticket if a request of memcached has to wait before it uses `key` of this `partition`, which is among the `held` ones, in this `mode`.
 #[inline(never)]
 pub(crate) fn await_item(
     state: &State,
     client: &mut Client,
-    key: &[u8],
+    (partition, key): (u8, &[u8]),
     mode: Mode,
+    is_one_of_several: bool,
     held: &Held<'_>,
 ) -> Option<Ticket> {
     let db = client.db;
-    let all = [Use::of(held[0].0, db, key, mode)];
-    match pass(state, client, &all, Manner::KeyByKey, held, || is_expired(state, db, key, held)) {
+    let all = [Use::of(partition, db, key, mode)];
+    let manner = if is_one_of_several && !client.is_peer() { Manner::Draining } else { Manner::KeyByKey };
+    match pass(state, client, &all, manner, held, || is_expired(state, db, key, held)) {
         Passage::Run => None,
         Passage::Wait(ticket) | Passage::Refuse(ticket) => Some(ticket),
         Passage::Distribute => unreachable!("it has one key"),

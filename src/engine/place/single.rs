@@ -3,17 +3,18 @@
 //! Each step returns `None` if the command is to run here and now. Otherwise it has forwarded or refused the command, or
 //! says what it waits for. The steps have one caller each, and are inlined, as every request in a cluster takes them.
 
-use super::distributed::{Distributed, runs_script};
+use super::distributed::{Distributed, is_bulk_write, runs_script};
 use super::forwarded::{self, Part, Parts, Target};
 use super::locked::{self, Passage};
 use super::redirect::moved;
 use super::watch::Watch;
 use super::way::{self, Shape, Span, Way};
-use super::whole::{await_whole, changes_at_once, push_flush, shared, whole};
+use super::whole::{await_whole, changes_at_once, shared, validation_of_whole, whole};
 use super::{
     copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator, is_spread,
     is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter, waves,
 };
+use crate::config::notify;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
 use crate::engine::run::blocking::promises;
@@ -74,10 +75,8 @@ fn on_whole_keyspace(
     if !context.client.is_peer()
         && let Some((parts, merge)) = whole(context, row, args)
     {
-        if changes_at_once(command) {
-            return Some(push_flush(context, parts));
-        }
-        push(context, parts, merge);
+        let validation = validation_of_whole(context, command, &parts);
+        push(context, parts, merge).validation = validation;
         // A request in slices may be sent again for the rest, and must not then see what later requests have written.
         context.client.pipeline.ends_batch |= command.is(Fact::Sliced);
         return Some(Flow::Next);
@@ -167,13 +166,11 @@ fn span(context: &RequestContext, row: &Row, args: Args, held: &Held<'_>) -> Spa
     let command = row.command;
     let is_replicated = || context.state.cluster.is_any_copied(held);
     if command.is(Fact::Watches) && args.len() > 2 {
-        Span::BulkWrite { is_heard: false }
+        Span::Watch
     } else if held.len() == 1 {
         Span::One
-    } else if is_spread(command, args) && command.may_change() {
-        Span::BulkWrite { is_heard: context.state.are_events_heard() && is_replicated() }
-    } else if is_spread(command, args) {
-        Span::BulkRead
+    } else if is_spread(command, args) && !command.may_change() {
+        if may_read_twice(context) { Span::BulkRead } else { Span::JointRead }
     } else if Distributed::changes_several(row) && is_replicated() {
         Span::JointWrite
     } else if leased::is_atomic_read(context, command, args, held) && is_replicated() {
@@ -183,14 +180,20 @@ fn span(context: &RequestContext, row: &Row, args: Args, held: &Held<'_>) -> Spa
     }
 }
 
+/// Whether nobody would notice if a read ran twice. A miss may raise an event, and only the first reader of a stale value is told to
+/// refill it.
+fn may_read_twice(context: &RequestContext) -> bool {
+    !context.state.notifies(notify::KEY_MISS) && !context.state.caches.keeps_stale(context.client.db)
+}
+
 /// What a command needs that has keys of other nodes.
 #[inline(always)]
 fn needs_of(context: &RequestContext, command: &Command, held: &Held<'_>) -> way::Needs {
     // The client's node handles shard channels, as it receives the messages of all nodes. WATCH after MULTI is only an error.
     if answers_by_messages(command) || (command.is(Fact::Watches) && context.client.multi.is_some()) {
         way::Needs::Nothing
-    } else if held.len() > 1 && pops(command) {
-        // A pop on several partitions gets no record, so its element would be lost if its node died before answering.
+    } else if held.len() > 1 && (pops(command) || is_bulk_write(command)) {
+        // A change of several partitions gets no record, so a pop's element or the count of a DEL would be lost with its answer.
         // It runs as a distributed transaction instead.
         way::Needs::OwnNode
     } else {
@@ -213,10 +216,7 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
         {
             return Some(Flow::Wait(ticket));
         }
-        Passage::Run
-            if leased::is_atomic_read(context, command, args, held)
-                && leased::sees_uncommitted(context.state, held) =>
-        {
+        Passage::Run if leased::may_tear(context, command, args, held) => {
             distribute(context, Distributed::single(row, args));
         }
         Passage::Run => {
@@ -271,9 +271,7 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     request.may_read_copy = may_read_copy;
 }
 
-/// Whether a request changes which partitions hold the keys of a database, or the rules for them. A swap of databases
-/// counts too. It may move keys, and if a region moved keys while only some nodes had swapped, it could not be repeated
-/// on the others.
+/// Whether a request changes all partitions, as a flush does, or which of them hold the keys of a database, or the rules for them.
 fn concerns_all_nodes(command: &Command, args: Args) -> bool {
-    command.is(Fact::Swaps) || command.redefinition(args).is_some()
+    changes_at_once(command) || command.redefinition(args).is_some()
 }

@@ -282,8 +282,8 @@ fn plan(context: &mut RequestContext, commands: &Commands, held: &Held) -> When 
     if is_stage_full || !state.keyspace.is_sharded_as(&pipeline.sharding) {
         return When::Afterwards;
     }
-    let is_forwardable =
-        held.len() == 1 || matches!(commands, [(row, args)] if is_spread(row.command, *args));
+    let is_forwardable = held.len() == 1
+        || matches!(commands, [(row, args)] if is_spread(row.command, *args) && !row.command.may_change());
     let is_combinable =
         || !held.is_empty() && commands.iter().all(|(row, args)| stages::is_combinable(state, row, *args));
     // A request that is put off is forwarded, so it could no longer be redirected.

@@ -28,13 +28,10 @@ pub(super) enum Span {
     /// It has only one.
     #[default]
     One,
-    /// It reads key by key, as MGET does.
+    /// It reads key by key, as MGET does, and can be repeated if its parts do not show one instant.
     BulkRead,
-    /// It changes or watches key by key, as MSET does.
-    BulkWrite {
-        /// Whether it sends events to subscribers from partitions that have replicas.
-        is_heard: bool,
-    },
+    /// It is a WATCH of several keys.
+    Watch,
     /// It uses several at one instant, and one node can run it if it serves them all.
     Joint,
     /// The same, but replicas answer reads too. It must not see a write that their readers cannot see yet.
@@ -92,7 +89,7 @@ pub(super) fn choose(shape: Shape, route: Route) -> Way {
     if shape.is_deferred {
         return match (shape.needs, shape.span) {
             (Needs::Keys, Span::One) => Way::Forwarded,
-            (Needs::Keys, Span::BulkRead | Span::BulkWrite { .. }) => Way::Split,
+            (Needs::Keys, Span::BulkRead | Span::Watch) => Way::Split,
             _ => Way::Later,
         };
     }
@@ -102,17 +99,15 @@ pub(super) fn choose(shape: Shape, route: Route) -> Way {
     match (shape.needs, shape.span, route) {
         (Needs::Coordinator, ..) | (Needs::Keys | Needs::OwnNode, Span::JointWrite, _) => Way::Distributed,
         (.., Route::Reserved) => Way::Later,
-        // Only forwarding stages arguments, and puts the events of several partitions in order.
+        // Only forwarding stages arguments.
         (Needs::Keys, Span::One, Route::Here) if shape.is_staged => Way::Forwarded,
-        (Needs::Keys, Span::BulkWrite { is_heard: true }, Route::Here) => Way::Split,
         (.., Route::Here) => Way::InPlace,
         (.., Route::At(_)) if shape.is_redirected => Way::Redirected,
         (Needs::Nothing, ..) => Way::InPlace,
         (Needs::OwnNode, ..) => Way::Distributed,
-        (_, Span::One, _) | (_, Span::BulkRead | Span::Joint, Route::At(_)) => Way::Forwarded,
-        // A bulk write is split even if one node serves all its keys, as each partition keeps the record for its own
-        // keys.
-        (_, Span::BulkRead | Span::BulkWrite { .. }, _) => Way::Split,
+        (_, Span::One, _) | (_, Span::Joint, Route::At(_)) => Way::Forwarded,
+        // These are split even if one node serves all keys: only a split read is validated, and each partition has its own watches.
+        (_, Span::BulkRead | Span::Watch, _) => Way::Split,
         // A joint read is not forwarded even to a single node. That would refuse it whenever a write is on its way to a
         // replica, and the rest of the pipeline with it.
         (_, Span::Joint | Span::JointRead, _) => Way::Distributed,
@@ -130,13 +125,12 @@ mod tests {
         let plain = Shape::default();
         let spanning = |span| Shape { span, ..plain };
         let needing = |needs| Shape { needs, ..plain };
-        let bulk_write = spanning(Span::BulkWrite { is_heard: false });
+        let bulk_read = spanning(Span::BulkRead);
         let joint_write = spanning(Span::JointWrite);
         let table = [
             (plain, [InPlace, Forwarded, Forwarded, Forwarded, Later]),
-            (spanning(Span::BulkRead), [InPlace, Forwarded, Split, Split, Later]),
-            (bulk_write, [InPlace, Split, Split, Split, Later]),
-            (spanning(Span::BulkWrite { is_heard: true }), [Split, Split, Split, Split, Later]),
+            (bulk_read, [InPlace, Split, Split, Split, Later]),
+            (spanning(Span::Watch), [InPlace, Split, Split, Split, Later]),
             (spanning(Span::Joint), [InPlace, Forwarded, Distributed, Distributed, Later]),
             (spanning(Span::JointRead), [InPlace, Distributed, Distributed, Distributed, Later]),
             (joint_write, [Distributed; 5]),
@@ -149,12 +143,12 @@ mod tests {
                 Shape { is_staged: true, ..needing(Needs::OwnNode) },
                 [InPlace, Distributed, Distributed, Distributed, Later],
             ),
-            (Shape { is_redirected: true, ..bulk_write }, [InPlace, Redirected, Split, Split, Later]),
+            (Shape { is_redirected: true, ..bulk_read }, [InPlace, Redirected, Split, Split, Later]),
             (Shape { is_redirected: true, ..joint_write }, [Distributed; 5]),
             (Shape { fits_replica: true, ..joint_write }, [OnReplica; 5]),
             (Shape { fits_replica: true, ..needing(Needs::Coordinator) }, [Distributed; 5]),
             (Shape { is_deferred: true, fits_replica: true, ..plain }, [Forwarded; 5]),
-            (Shape { is_deferred: true, ..bulk_write }, [Split; 5]),
+            (Shape { is_deferred: true, ..bulk_read }, [Split; 5]),
             (Shape { is_deferred: true, ..needing(Needs::OwnNode) }, [Later; 5]),
             (Shape { is_from_peer: true, ..joint_write }, [InPlace, Refused, Refused, Refused, Later]),
             (

@@ -1,7 +1,7 @@
 //! Requests on the whole keyspace, or for all nodes: which nodes answer them, and when they may run beside distributed
 //! transactions.
 
-use super::forwarded::{Part, Parts, Target, by_primary};
+use super::forwarded::{Part, Parts, Target, Validation, by_primary};
 use super::locked;
 use super::redirect::is_redirected;
 use super::share::is_for_share;
@@ -32,7 +32,7 @@ pub(super) fn shared(command: &Command) -> Option<Merge> {
     }
 }
 
-/// Whether a command changes all partitions of a node under their locks, as a flush does. Each records that it has run.
+/// Whether a command changes all partitions under their locks, as a flush does.
 pub(in crate::engine) fn changes_at_once(command: &Command) -> bool {
     command.flags.has(flag::WRITE.or(flag::ATOMIC)) && command.spread == Spread::Partitions(Merge::Same)
 }
@@ -58,8 +58,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         // to invalidate.
         let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
         let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
-        let is_recorded = changes_at_once(command);
-        Some((shares.map(|share| Part { is_recorded, ..part(Target::Partitions(share)) }).collect(), merge))
+        Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
     };
     let has_local_part = context.client.pipeline.has_local_part;
     let on_nodes = |merge| {
@@ -105,17 +104,18 @@ fn first_scanned(context: &RequestContext, command: &Command, args: Args) -> Opt
     Some(crate::engine::scan::partition_at(cursor)?.max(reached.iter().next()?))
 }
 
-/// Forwards the `parts` of a flush, unless it has to wait for a step of a region.
-pub(super) fn push_flush(context: &mut RequestContext, parts: Parts) -> Flow {
-    let flush = match context.state.regions.flushes.begin() {
-        Ok(flush) => flush,
-        Err(ticket) => return Flow::Wait(ticket),
-    };
-    super::push(context, parts, Merge::Same).flush = Some(flush);
-    // Steps of regions wait until the flush's whole batch is answered. A later request might wait for such a step, and
-    // deadlock.
-    context.client.pipeline.ends_batch = true;
-    Flow::Next
+/// The validation of a read of all keys, such as KEYS, that is forwarded in these `parts`. Nothing tells when the keys of upstream
+/// servers have changed.
+pub(super) fn validation_of_whole(
+    context: &RequestContext,
+    command: &Command,
+    parts: &[Part],
+) -> Option<Validation> {
+    if !command.flags.has(flag::ATOMIC) || context.state.is_warming(context.client.db) {
+        return None;
+    }
+    let covered = parts.iter().filter_map(|part| part.target.cover()).map(|cover| cover.iter().count());
+    Validation::of(context.state, covered.sum())
 }
 
 /// Has a command on the whole keyspace wait for distributed transactions; `None` if it need not.

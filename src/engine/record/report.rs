@@ -84,6 +84,15 @@ enum Event<'a> {
     Counted(usize, u64),
     /// Notices with this hold wait for their release.
     Held(u64),
+    /// Sent only to a node that has asked for it.
+    Unchanged(Unchanged),
+}
+
+/// How many keys or partitions a read has covered, and for how long all of them had been unchanged.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Unchanged {
+    pub(crate) count: usize,
+    pub(crate) for_ns: u64,
 }
 
 /// The events of the request that a client runs for another, or waits for.
@@ -182,6 +191,22 @@ impl Report {
     /// The holds of the request's notices.
     pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
         self.events().filter_map(|event| if let Event::Held(hold) = event { Some(hold) } else { None })
+    }
+
+    /// Notes what a part of a read has found `unchanged`.
+    pub(crate) fn note_unchanged(&mut self, unchanged: Unchanged) {
+        self.add(&Event::Unchanged(unchanged));
+    }
+
+    /// What all its parts together have found unchanged.
+    pub(crate) fn unchanged(&self) -> Unchanged {
+        let mut all = Unchanged { count: 0, for_ns: u64::MAX };
+        for event in self.events() {
+            if let Event::Unchanged(Unchanged { count, for_ns }) = event {
+                all = Unchanged { count: all.count.saturating_add(count), for_ns: all.for_ns.min(for_ns) };
+            }
+        }
+        all
     }
 
     fn events(&self) -> impl Iterator<Item = Event<'_>> {
@@ -422,7 +447,7 @@ impl<'t> Tally<'t> {
                     stats.commands[row.id].rejected.add(1);
                 }
             }
-            Event::Held(_) => {}
+            Event::Held(_) | Event::Unchanged(_) => {}
             Event::Failed => self.has_failed = true,
             Event::Error { start, is_made_up } => state.count_error_in(stats, self.db, start, is_made_up),
             Event::Counted(index, grown) => {

@@ -15,8 +15,8 @@ use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
 use crate::engine::place::confined::{is_confined, scripts_of};
-use crate::engine::place::forwarded::{Form, Forwarded, Part, Requester, Target};
-use crate::engine::table::command::{Merge, flag};
+use crate::engine::place::forwarded::{Form, Forwarded, Part, Requester, Target, Validation};
+use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::footprint::{self, Footprint, Footprints, only_reads, part_only_reads};
 use crate::engine::table::{self, Row, rename};
@@ -436,9 +436,11 @@ impl Later<'_> {
                     return unknown;
                 };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
-                let (mark, parts) = (Mark::default(), smallvec![part]);
-                let again =
-                    Forwarded { is_counted: false, sharding, ..Forwarded::new(mark, parts, merge, caller) };
+                let mut again = Forwarded::new(Mark::default(), smallvec![part], merge, caller);
+                (again.is_counted, again.sharding) = (false, sharding);
+                if is_bulk_read(&again.parts[0]) && !entry.is_partial {
+                    again.validation = Validation::of(self.state, again.footprints(self.state).len());
+                }
                 if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
             }
         }
@@ -477,9 +479,7 @@ impl Later<'_> {
         if scripts_of(request).any(|(command, args)| !is_confined(self.state, command, args)) {
             return vec![Footprint::All];
         }
-        let mut all = Vec::new();
-        request.parts.iter().for_each(|part| footprint::of_part(self.state, part, &mut all));
-        all
+        request.footprints(self.state)
     }
 }
 
@@ -489,6 +489,13 @@ fn part(state: &State, sharding: &Sharding, db: usize, form: Form, bytes: &[u8])
     let is_displaced = sharding.has_regions(db) && matches!(part.target, Target::Partition(_));
     let first = is_displaced.then(|| footprint::reach_of(state, sharding, db, &part).iter().next()).flatten();
     Some(Part { target: first.map_or(part.target, Target::Partition), ..part })
+}
+
+/// Whether a read is one that the primary takes for a part of a split request, and so does not make atomic.
+fn is_bulk_read(part: &Part) -> bool {
+    let is_spread = |row: &Row| matches!(row.command.spread, Spread::Keys(..));
+    part.form == Form::Memcached
+        || (part.form == Form::Single && table::find(part.requests[0].as_args()).is_ok_and(is_spread))
 }
 
 /// [`part`] in a sharded database.

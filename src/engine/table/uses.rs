@@ -35,7 +35,10 @@ pub(crate) fn uses(state: &State, sharding: &Sharding, db: usize, command: &Comm
     if is_keyless(command) {
         Uses::new()
     } else if has_unnamed_keys(command, args) {
-        reach(sharding, db, state.keyspace.databases(), command, args).iter().map(Use::whole).collect()
+        // A simulated map has fewer partitions.
+        let count = state.cluster.local_map().partitions.len();
+        let reached = reach(sharding, db, state.keyspace.databases(), command, args);
+        reached.iter().take_while(|number| usize::from(*number) < count).map(Use::whole).collect()
     } else {
         named_uses(state, sharding, db, command, args)
     }

@@ -128,12 +128,15 @@ impl Reconciler {
             && self.restoring.partitions.is_empty()
     }
 
-    /// Drops the completion records and notices that nobody waits for. Busy partitions also do that as they are
-    /// written.
+    /// Drops the completion records and notices that nobody waits for, and notes which changes are confirmed. Busy partitions also do
+    /// that as they are written.
     fn tidy_completions(state: &State, now_ns: u64) {
         for number in 0..=u8::MAX {
             let Some(mut partition) = state.keyspace.try_enter(number) else { continue };
             let is_in_use = partition.is_paused || partition.uncommitted.is_some();
+            if !is_in_use {
+                partition.confirm_changes();
+            }
             let Some(replication) = &mut partition.replication else { continue };
             if !replication.completions.is_empty() {
                 replication.completions.tidy(&state.cluster.senders(), now_ns);

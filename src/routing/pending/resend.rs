@@ -58,8 +58,6 @@ pub(super) struct Slot<'a> {
     pub(super) part: &'a Part,
     /// The requests behind it.
     pub(super) later: &'a [Forwarded],
-    /// Its retry state, if it is a piece of a part that may have run.
-    pub(super) recalled: Option<Run>,
 }
 
 /// What a part needs next.
@@ -181,12 +179,7 @@ impl Resender {
 /// The parts of the first `count` of these `requests`.
 fn slots(requests: &[Forwarded], count: usize) -> impl Iterator<Item = Slot<'_>> {
     requests[..count].iter().enumerate().flat_map(move |(at, request)| {
-        request.parts.iter().map(move |part| Slot {
-            request,
-            part,
-            later: &requests[at + 1..],
-            recalled: None,
-        })
+        request.parts.iter().map(move |part| Slot { request, part, later: &requests[at + 1..] })
     })
 }
 
@@ -231,7 +224,7 @@ impl Slot<'_> {
 
     /// What the part needs, now that what was `asked` has settled.
     fn need(self, worker: &Worker, asked: &mut Option<Asked>) -> Need {
-        let Slot { request, part, later, recalled: mut run } = self;
+        let (Slot { request, part, later }, mut run) = (self, None);
         if let Some(asked) = asked {
             let Some(error) = asked.error() else { return Need::Nothing };
             if !matches!(Refusal::of(&error), None | Some(Refusal::NotBefore | Refusal::Other)) {
@@ -244,7 +237,7 @@ impl Slot<'_> {
                 Recovery::Answer(_) | Recovery::Fail(_) | Recovery::Unknown(_) => return Need::RetryLoop,
             }
         }
-        let is_plain = (matches!(part.target, Target::Partition(_)) || self.recalled.is_some())
+        let is_plain = matches!(part.target, Target::Partition(_))
             && !matches!(request.merge, Merge::Scan(_))
             && !request.begins_watch()
             && !large::is_large(part)
@@ -255,15 +248,8 @@ impl Slot<'_> {
         if !is_plain {
             return Need::RetryLoop;
         }
-        if part.places.len() > 1 {
-            let by_key = split_by_key(request, part);
-            // Each partition has a record of its own.
-            let may_have_run = run.is_some_and(|run| run.attempt.before > 0);
-            if spans_nodes(worker, &by_key)
-                || may_have_run && by_key.iter().any(|one| one.target != part.target)
-            {
-                return Need::Splitting;
-            }
+        if part.places.len() > 1 && spans_nodes(worker, &split_by_key(request, part)) {
+            return Need::Splitting;
         }
         Need::Sending(run)
     }

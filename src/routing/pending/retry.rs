@@ -176,14 +176,7 @@ impl PendingRequest<'_> {
                 Recovery::Again => {}
                 Recovery::Now => continue,
                 Recovery::Each => return Box::pin(self.resolve_each(part)).await,
-                Recovery::Recall => {
-                    run.attempt.before += 1;
-                    let may_span_partitions =
-                        part.places.len() > 1 || matches!(part.target, Target::Partitions(_));
-                    if run.attempt.before == 1 && may_span_partitions {
-                        return Box::pin(self.resolve_recorded(part, run)).await;
-                    }
-                }
+                Recovery::Recall => run.attempt.before += 1,
                 Recovery::Answer(answer) => return answer,
                 Recovery::Fail(error) => return self.fail(part, error),
                 Recovery::Unknown(cause) => return self.unknown(part, cause),

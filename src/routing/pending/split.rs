@@ -6,7 +6,7 @@ use crate::engine::place::merge::take_error;
 use crate::engine::run::sliced;
 use crate::engine::table::command::Merge;
 use crate::routing::merge::merge;
-use crate::routing::{Asks, Run, UNKNOWN, multiget, proto};
+use crate::routing::{multiget, proto};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::worker::REQUEST_TIMEOUT;
 use shoal_protocol::resp::OwnedArgs;
@@ -53,7 +53,7 @@ impl PendingRequest<'_> {
         // know whether later reads may have been answered.
         let later = self.later;
         self.later = if self.request.begins_watch() { later } else { &[] };
-        let mut answers = self.resolve_all(&parts, &mut unsent(&parts), None).await;
+        let mut answers = self.resolve_all(&parts, &mut Vec::from_iter(parts.iter().map(|_| None))).await;
         self.later = later;
         if part.form == Form::Memcached {
             return multiget::merge(&parts, &answers);
@@ -71,28 +71,6 @@ impl PendingRequest<'_> {
         }
         all
     }
-
-    /// Gets the answer to a part that may have run by asking each partition what its record says.
-    pub(super) async fn resolve_recorded(&mut self, part: &Part, run: Run) -> Vec<u8> {
-        let alone = |partition| {
-            let target = Target::Partitions(PartitionSet::from_iter([partition]));
-            Part { target, requests: part.requests.clone(), places: Vec::new(), ..*part }
-        };
-        let parts = match part.target {
-            Target::Partitions(all) => all.iter().map(alone).collect(),
-            _ => group_by_partition(split_by_key(self.request, part)),
-        };
-        let mut answers = self.resolve_all(&parts, &mut unsent(&parts), Some(run)).await;
-        // A single answer is not merged: that would put the values of a read at their indexes in the whole request.
-        if let Some(at) = answers.iter().position(|answer| parts.len() == 1 || answer == UNKNOWN) {
-            return answers.swap_remove(at);
-        }
-        merge(self.request, proto(self.request), answers)
-    }
-}
-
-fn unsent(parts: &[Part]) -> Asks {
-    parts.iter().map(|_| None).collect()
 }
 
 /// Splits a part of several keys of `request` into one part per key.

@@ -314,7 +314,7 @@ impl Sequencer {
             let Waiting { line: publisher, request, .. } = self.notices[&arrival];
             let (Some(number), true) = (request, lines.contains(&publisher)) else { return Some(arrival) };
             let at = self.lines[&publisher].position(number);
-            // Requests that are not atomic, such as MSET, may have changed their keys in opposite orders. They are split.
+            // Requests that are not atomic, such as a `gat` of several keys, may have changed their keys in opposite orders. They are split.
             let is_split = !seen.insert(number);
             let before = if is_split {
                 self.earlier(arrival).next()

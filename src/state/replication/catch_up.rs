@@ -303,10 +303,9 @@ impl Partition {
     /// Call it before a flush or a swap.
     pub(crate) fn remember_all(&mut self, db: usize, source: usize) {
         let keys = &self.dbs[source];
-        let Some(own) = self.replication.as_deref_mut().filter(|own| own.unreplicated & bit(db) == 0) else {
-            return;
-        };
-        if keys.holds_nothing() {
+        let Some(own) = self.replication.as_deref_mut().filter(|_| !keys.holds_nothing()) else { return };
+        own.stability.note_all();
+        if own.unreplicated & bit(db) != 0 {
             return;
         }
         own.history.forget();

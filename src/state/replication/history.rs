@@ -236,6 +236,7 @@ impl Replication {
     /// Records a change of `key` or of its remains for the copies that get no entries: those that are away or catch up.
     #[inline]
     pub(crate) fn remember(&mut self, db: usize, key: &[u8]) {
+        self.destabilise(key);
         if self.is_whole && self.unreplicated & bit(db) == 0 {
             self.history.note(db, key);
             for replica in &mut self.replicas {
@@ -252,6 +253,7 @@ impl Replication {
         self.sequence = last.sequence;
         self.is_whole = true;
         self.history.restart(last);
+        self.stability.note_all();
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Coordinated {
     pub(crate) conflicts: PerWorker<AtomicU64>,
     /// How many requests have shared a transaction with others of their pipeline.
     pub(crate) combined: PerWorker<AtomicU64>,
+    /// How many split reads have failed their validation, and were read again under locks.
+    pub(crate) reread: PerWorker<AtomicU64>,
 }
 
 impl Coordinated {
@@ -34,6 +36,7 @@ impl Coordinated {
             ordered: PerWorker::new(workers),
             conflicts: PerWorker::new(workers),
             combined: PerWorker::new(workers),
+            reread: PerWorker::new(workers),
         }
     }
 

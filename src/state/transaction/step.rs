@@ -157,8 +157,8 @@ pub enum Work {
         #[serde(with = "wire::keys")]
         keys: Vec<Vec<u8>>,
     },
-    /// No work: says that no request of a combined transaction spans partitions. A power cut may then lose some of its
-    /// partitions' changes and keep others, so its votes need not wait for the disk.
+    /// No work: says that the transaction has only bulk commands, and requests of a pipeline that use one partition each. A power cut may
+    /// then lose some of its partitions' changes and keep others, so its votes need not wait for the disk.
     Divisible,
 }
 

@@ -4,13 +4,14 @@ use super::{Coordinator, Done, Outcome, watches};
 use crate::engine::admit::permission;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::record;
+use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
-use crate::state::caches::bit;
 use crate::state::transaction::{Call, Expect};
 use crate::transaction::attempt::{Abort, Attempt, CommitError, Pending, Way};
 use crate::transaction::plan::{InTurn, Plan};
 use crate::transaction::script;
 use shoal_protocol::resp::Proto;
+use std::rc::Rc;
 
 /// Minimum number of combined commands for which a hot key is locked. Fewer run one by one, as they can then share the
 /// key with other clients, which gives more throughput.
@@ -29,7 +30,8 @@ impl Coordinator<'_> {
         request: &Distributed,
         plan: &Plan<'_>,
     ) -> Result<Option<u8>, Abort> {
-        let state = &*self.origin.net.worker().state;
+        let origin = Rc::clone(&self.origin);
+        let state = &*origin.net.worker().state;
         // Copies and deferred commands support neither warm mode nor importing clients.
         let is_plain = !state.warm.is_on() && !self.client.imports;
         attempt.is_optimistic = !self.has_conflicted && !plan.has_unnamed;
@@ -60,7 +62,11 @@ impl Coordinator<'_> {
             None => {
                 attempt.plan(plan.locks().chain(self.learned.iter())).await?;
                 attempt.time.may_abort = self.late_attempts < MAX_LATE_ATTEMPTS;
-                if self.late_attempts > 0 {
+                attempt.is_on_all_keys =
+                    request.requests.iter().any(|(row, _)| row.command.flags.has(flag::ATOMIC));
+                if attempt.is_on_all_keys {
+                    Box::pin(self.lock_whole(attempt)).await?;
+                } else if self.late_attempts > 0 {
                     attempt.lock_all().await?;
                 }
             }
@@ -88,10 +94,7 @@ impl Coordinator<'_> {
     /// real key knows who has been told to refill it. Nor may they for a tracking client: its node must record a read
     /// before the key's node does, or it could miss the invalidation.
     fn may_copy(&self) -> bool {
-        let caches = &self.origin.net.worker().state.caches;
-        let db = self.client.db;
-        let has_stale = caches.named() & bit(db) != 0 && caches.rules(db).stale_ms > 0;
-        !has_stale && self.origin.tracker.is_none()
+        !self.origin.net.worker().state.caches.keeps_stale(self.client.db) && self.origin.tracker.is_none()
     }
 
     /// Has the `decider` run the only command of `request`, which has these `keys`.

@@ -1,6 +1,7 @@
 //! Requests, pipelines and transactions that span nodes or workers.
 
 mod batches;
+mod bulk;
 pub mod contention;
 pub mod distributed;
 mod large_values;

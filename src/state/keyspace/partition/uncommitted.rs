@@ -379,7 +379,10 @@ impl Partition {
                 (_, Some((db, key))) => own.remember(db, key),
                 (Undo::Remains((db, key), _), _) => own.remember(*db, key),
                 (Undo::Table(_, table), _) if table.holds_nothing() => {}
-                _ => own.history.forget(),
+                _ => {
+                    own.history.forget();
+                    own.stability.note_all();
+                }
             }
         }
         let others = uncommitted.expired.iter().chain(uncommitted.changed()).chain(&uncommitted.attached);

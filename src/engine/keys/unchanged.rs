@@ -1,0 +1,23 @@
+//! Tells for how long the keys of a read have been unchanged (`state/replication/stability.rs`).
+
+use super::Keys;
+use crate::engine::record::report::Unchanged;
+use crate::process::uptime_ns;
+
+impl Keys<'_> {
+    /// What is to be reported of a read that has just run. For one without keys, that is about the partitions which it covers.
+    #[inline(never)]
+    pub(in crate::engine) fn unchanged(&self) -> Unchanged {
+        let (mut count, mut since_ns) = (0, 0);
+        let mut add = |at: usize, hash| {
+            count += 1;
+            since_ns = self.held[at].1.unchanged_since_ns(hash).unwrap_or(u64::MAX).max(since_ns);
+        };
+        if self.routed.is_empty() {
+            (0..self.held.len()).filter(|at| self.covers(self.held[*at].0)).for_each(|at| add(at, None));
+        } else {
+            self.routed.iter().for_each(|key| add(key.held_at.into(), Some(key.hash)));
+        }
+        Unchanged { count, for_ns: uptime_ns().saturating_sub(since_ns) }
+    }
+}

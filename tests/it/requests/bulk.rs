@@ -1,0 +1,170 @@
+//! A command on several keys, or on all, takes effect at one instant.
+
+use crate::commands::keyspace::info;
+use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::leases::LONGEST_LEASE;
+use crate::harness::{eventually, node};
+use crate::scripting::scripts::pipeline;
+use shoal_testkit::Value;
+use shoal_testkit::resp::Client;
+use shoal_testkit::server::Server;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const DIRECTIVES: [&str; 5] = ["--workers", "2", LONGEST_LEASE, "--region-auto", "no"];
+const KEYS: usize = 12;
+const ROUNDS: usize = 300;
+
+/// The names of all keys, each followed by `suffix`.
+fn keys(suffix: &str) -> String {
+    Vec::from_iter((0..KEYS).map(|nth| format!("part{nth}{suffix}"))).join(" ")
+}
+
+fn ask(client: &mut Client, line: &str) -> Value {
+    client.line(line).expect("a reply")
+}
+
+/// Calls `check` many times, while a client of each of the `writers` keeps sending the lines that `write` makes of a number.
+fn beside(writers: &[&Server], write: impl Fn(usize) -> String + Sync, mut check: impl FnMut()) {
+    struct Done<'a>(&'a AtomicBool);
+    impl Drop for Done<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (is_done, write) = (&AtomicBool::new(false), &write);
+    std::thread::scope(|scope| {
+        for (first, writer) in writers.iter().enumerate() {
+            let (mut client, numbers) = (writer.connect(), (first..).step_by(writers.len()));
+            scope.spawn(move || {
+                for number in numbers.take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                    let reply = ask(&mut client, &write(number));
+                    assert!(!reply.is_error(), "{reply}");
+                }
+            });
+        }
+        let _done = Done(is_done);
+        (0..ROUNDS).for_each(|_| check());
+    });
+}
+
+/// Checks that reads at `reader` in both protocols find one value in all keys, while clients of the `writers` set them.
+fn assert_one_value(writers: &[&Server], reader: &Server) {
+    let (mut client, mut memcached) = (reader.connect(), reader.connect_memcached());
+    let mset = |number| format!("MSET {}", keys(&format!(" {number}")));
+    ask(&mut client, &mset(0));
+    beside(writers, mset, || {
+        let values = ask(&mut client, &format!("MGET {}", keys("")));
+        assert!(
+            values.items().len() == KEYS && values.items().iter().all(|it| *it == values.items()[0]),
+            "{values}"
+        );
+        let items = memcached.exchange(format!("gets {}\r\n", keys("")).as_bytes()).expect("a reply");
+        let items = String::from_utf8(items).expect("text");
+        let values = Vec::from_iter(items.lines().skip(1).step_by(2));
+        assert!(values.len() == KEYS && values.iter().all(|value| *value == values[0]), "{items}");
+    });
+}
+
+#[test]
+fn reads_of_three_nodes_find_the_values_of_one_mset() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    assert_one_value(&[&cluster.nodes[0], &cluster.nodes[1]], &cluster.nodes[2]);
+    assert!(info(&mut cluster.nodes[2].connect(), "shoal_reads_repeated") > 0, "no read has met a write");
+}
+
+#[test]
+fn reads_of_several_workers_find_the_values_of_one_mset() {
+    let server = node(&["--workers", "3"]);
+    assert_one_value(&[&server, &server], &server);
+}
+
+#[test]
+fn keys_come_and_go_together() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let mut client = cluster.nodes[2].connect();
+    let write = |number: usize| match number / 2 % 8 {
+        1 => format!("DEL {}", keys("")),
+        3 => format!("UNLINK {}", keys("")),
+        5 => "FLUSHDB".into(),
+        _ => format!("MSET {}", keys(" 1")),
+    };
+    let mut lines = [format!("EXISTS {}", keys("")), "DBSIZE".into(), "KEYS *".into()].into_iter().cycle();
+    beside(&[&cluster.nodes[0], &cluster.nodes[1]], write, || {
+        let line = lines.next().expect("they repeat");
+        let reply = ask(&mut client, &line);
+        let count = reply.int().map_or(reply.items().len(), |count| count as usize);
+        assert!(!reply.is_error() && [0, KEYS].contains(&count), "{line}: {reply}");
+    });
+}
+
+#[test]
+fn several_workers_list_a_key_once_while_it_is_renamed() {
+    let server = node(&["--workers", "3"]);
+    let mut clients = Vec::from_iter((0..6).map(|_| server.connect()));
+    pipeline(&mut clients[0], (0..2000).map(|nth| format!("SET other{nth} 1")).chain(["SET job0 1".into()]));
+    beside(
+        &[&server],
+        |number| format!("RENAME job{number} job{}", number + 1),
+        || {
+            clients.rotate_left(1);
+            assert_eq!(ask(&mut clients[0], "KEYS job*").items().len(), 1);
+            assert_eq!(ask(&mut clients[0], "DBSIZE").int(), Some(2001));
+        },
+    );
+}
+
+#[test]
+fn an_mset_that_one_node_has_no_memory_for_stores_nothing() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let names = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "setting")));
+    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 1").to_string(), "+OK");
+    for node in &cluster.nodes {
+        let mut client = node.connect();
+        let reply = ask(&mut client, &format!("MSET {} 1", names.join(" 1 ")));
+        assert!(reply.to_string().starts_with("-OOM"), "{reply}");
+        assert_eq!(ask(&mut client, &format!("EXISTS {}", names.join(" "))).int(), Some(0));
+    }
+}
+
+#[test]
+fn keys_that_nobody_changes_are_read_once_beside_writes_of_others() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let mut client = cluster.nodes[0].connect();
+    ask(&mut client, &format!("MSET {}", keys(" 1")));
+    let mget = format!("MGET {}", keys(""));
+    eventually("the MSET is long past", || {
+        let before = info(&mut client, "shoal_reads_repeated");
+        ask(&mut client, &mget);
+        info(&mut client, "shoal_reads_repeated") == before
+    });
+    let before = info(&mut client, "shoal_reads_repeated");
+    beside(&[&cluster.nodes[1]], |number| format!("SET other{number} 1"), || _ = ask(&mut client, &mget));
+    // A read that the machine has held up for long may find its keys' partitions changed many times.
+    assert!(info(&mut client, "shoal_reads_repeated") - before < ROUNDS as u64 / 10);
+}
+
+#[test]
+fn other_keys_stay_usable_while_such_commands_wait_for_a_silent_node() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let others = [0, 1].map(|at| key_at(&cluster.nodes[at], "other"));
+    let names = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "part")));
+    signal(&cluster.nodes[2], "STOP");
+    let lines =
+        ["FLUSHALL".into(), "DBSIZE".into(), "KEYS *".into(), format!("MSET {} 1", names.join(" 1 "))];
+    let mut waiting = lines.map(|line| {
+        let mut client = cluster.nodes[0].connect();
+        client.send(&Vec::from_iter(line.split(' '))).expect("it is sent");
+        assert_eq!(client.recv_within(Duration::from_millis(50)).expect("it is connected"), None, "{line}");
+        client
+    });
+    let mut client = cluster.nodes[1].connect();
+    for key in &others {
+        assert_eq!(ask(&mut client, &format!("SET {key} 1")).to_string(), "+OK");
+    }
+    for client in &mut waiting {
+        assert_eq!(client.recv_within(Duration::from_millis(1)).expect("it is connected"), None);
+    }
+    signal(&cluster.nodes[2], "CONT");
+    waiting.iter_mut().for_each(|client| assert!(!client.recv().expect("a reply").is_error()));
+}
