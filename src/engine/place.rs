@@ -29,8 +29,8 @@ mod way;
 mod whole;
 
 pub(crate) use transaction::forward_transaction;
-pub(crate) use whole::await_transactions;
-pub(super) use whole::{changes_at_once, tells_of_this_node};
+pub(super) use whole::tells_of_this_node;
+pub(crate) use whole::{await_transactions, changes_at_once};
 
 use super::client::Client;
 use super::context::{Flow, RequestContext};

@@ -390,7 +390,7 @@ fn clear(state: &State, partition: &mut Partition, db: usize) {
         state.compression.forget(db);
     }
     match &mut partition.uncommitted {
-        Some(uncommitted) => uncommitted.save_table(db, table),
+        Some(uncommitted) => uncommitted.save_table(&state.lazyfree, db, table),
         None => state.lazyfree.add(Garbage::Tables(vec![table])),
     }
 }

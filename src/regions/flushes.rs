@@ -1,4 +1,4 @@
-//! Keeps flushes and the steps of regions apart. Each node flushes its partitions at a time of its own, so a key that moved
+//! Keeps memcached's flushes and the steps of regions apart. Each node flushes its partitions at a time of its own, so a key that moved
 //! meanwhile would be flushed twice, or not at all.
 //!
 //! A step is proposed only once every running member holds back the flushes of its clients, and has none under way. A member

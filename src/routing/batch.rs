@@ -6,7 +6,7 @@
 use super::flight::Flight;
 use super::outcome::Failure;
 use super::pending::resend::Resender;
-use super::pending::validation::Reread;
+use super::pending::validation::{self, Reread};
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
@@ -401,7 +401,10 @@ impl<'a> Batch<'a> {
             let mut sent = requests.split_off_mut(..len).expect("at most all are sendable");
             let (mut asked, mut numbers): (Asks, Numbers) = match flight.take() {
                 Some(flight) => (flight.asked, flight.numbers),
-                None => ask_all(self.worker, self.client, sent, self.routed_under(sent)),
+                None => {
+                    sent.iter_mut().for_each(|request| validation::begin(&self.worker.state, request));
+                    ask_all(self.worker, self.client, sent, self.routed_under(sent))
+                }
             };
             let mut done = 0;
             let (mut resender, mut reread) = (Resender::default(), Reread::default());

@@ -229,6 +229,7 @@ fn is_plain(state: &State, request: &Forwarded) -> bool {
     has_plain_parts
         && request.parts.iter().all(is_sent_as_it_is)
         && request.wave == 0
+        && !request.locks_first()
         && !request.is_silent
         && request.caller.tracker.is_none()
 }

@@ -139,7 +139,9 @@ fn ask_all(
             });
             let link = &mut nodes[at].1;
             let sent = match *link {
-                Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
+                Some(sender)
+                    if !large::is_large(part) && !request.locks_first() && part.form.token().is_none() =>
+                {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
                     let run = Run { reads_copy: replica.is_some(), ..run };
                     let veto = size::veto(part, sent_as);

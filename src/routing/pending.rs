@@ -83,6 +83,9 @@ impl<'a> PendingRequest<'a> {
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
         }
+        if request.locks_first() {
+            return Box::pin(self.read_items_under_locks()).await;
+        }
         let mut answers = self.resolve_all(&request.parts, asked).await;
         if let Merge::Scan(_) = request.merge {
             return self.scan_on(answers.pop().unwrap_or_default()).await;

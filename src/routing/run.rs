@@ -100,7 +100,8 @@ impl Drop for Numbers {
 /// record can hold: if these were sent again, they would see it. Most such changes are in a later wave already.
 /// A read that fails its validation runs again in spite of any record, and so may all reads behind it.
 pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
-    if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(part_changes) {
+    let is_final = |part: &Part| !part.is_repeatable || part_changes(part);
+    if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(is_final) {
         return requests.len();
     }
     let mut unrecorded = Footprints::default();
@@ -116,7 +117,8 @@ pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
                 continue;
             }
             footprints.clear();
-            if part_changes(part) {
+            // A script that only reads is not repeated with them.
+            if part_changes(part) || (may_run_again && is_final(part)) {
                 if !unrecorded.is_empty() {
                     footprint::of_part(state, part, &mut footprints);
                 }

@@ -160,8 +160,8 @@ pub(super) struct Attempt {
     pub(crate) budget: Option<Budget>,
     /// True if it has only bulk commands, and requests that use one partition each: see [`Work::Divisible`].
     pub(crate) is_divisible: bool,
-    /// Whether it has a command on all keys, such as a flush.
-    pub(crate) is_on_all_keys: bool,
+    /// Whether its reply waits until all copies have the commit, which frees the memory of what it has deleted.
+    pub(crate) awaits_commit: bool,
     /// The minimum COUNT for the next step of a SCAN.
     min_scan_count: usize,
     /// If it is combined: for each script that has strayed, the keys that its commands have named.
@@ -267,7 +267,7 @@ impl Attempt {
             has_shared_rounds: false,
             budget: None,
             is_divisible: false,
-            is_on_all_keys: false,
+            awaits_commit: false,
             min_scan_count: 0,
             used_by_strays: Vec::new(),
             used: UsedKeys::default(),

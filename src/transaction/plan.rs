@@ -1,7 +1,9 @@
 //! What is known of a request before it runs: which locks it needs, and whether it should be ordered.
 
+use crate::engine::place::changes_at_once;
 use crate::engine::place::distributed::{Distributed, RequestKind, runs_script};
 use crate::engine::table::command::{Command, Databases, Group, Spread, flag};
+use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{is_keyless, selected};
 use crate::engine::table::uses::{Uses, has_unnamed_keys, named_uses, read_mode, uses};
 use crate::engine::table::{Row, spec};
@@ -59,6 +61,9 @@ pub(super) fn certain_uses(
     let has_key_patterns = sharding.home(db).is_none() && command.keys.iter().any(|spec| spec.is_open(args));
     let mut locks = if has_key_patterns {
         named_uses(state, sharding, db, command, args)
+    } else if changes_at_once(command) && !command.is(Fact::Swaps) {
+        // All nodes take part in a flush, wherever its keys lie, as any may have caching clients to invalidate.
+        uses(state, &Sharding::default(), db, command, args)
     } else {
         uses(state, sharding, db, command, args)
     };

@@ -9,7 +9,9 @@ use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::page::Page;
 use crate::engine::memcache::{DELETE, part};
 use crate::engine::place::await_transactions;
-use crate::engine::place::forwarded::{Forwarded, Part, Parts, Requester, Target, Validation, by_primary};
+use crate::engine::place::forwarded::{
+    Forwarded, Part, Parts, Requester, Target, Validation, by_primary, may_read_twice,
+};
 use crate::engine::place::leased::{self, ItemRead};
 use crate::engine::place::{owes, waves};
 use crate::engine::table::command::Merge;
@@ -248,7 +250,11 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
         })
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
-    push(context, parts, merge, 0).validation = Validation::of(state, count).filter(|_| reads);
+    let validation = Validation::of(state, count).filter(|_| reads);
+    let is_optimistic = may_read_twice(state, db);
+    push(context, parts, merge, 0).validation = validation.map(|usual| Validation { is_optimistic, ..usual });
+    // Later requests must not overtake it.
+    context.client.pipeline.ends_batch |= validation.is_some() && !is_optimistic;
     context.client.pipeline.waves.has_wide = true;
     true
 }

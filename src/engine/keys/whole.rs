@@ -176,7 +176,7 @@ impl Keys<'_> {
                 let table = partition.clear(db);
                 removed += table.len() as u64;
                 match &mut partition.uncommitted {
-                    Some(uncommitted) => uncommitted.save_table(db, table),
+                    Some(uncommitted) => uncommitted.save_table(&state.lazyfree, db, table),
                     None if state.caches.quota(db) != 0 => {
                         let bytes = table.bytes_to_free();
                         state.lazyfree.announce(bytes);

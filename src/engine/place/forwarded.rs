@@ -4,6 +4,7 @@ use super::distributed::Distributed;
 use super::upstream::Proxied;
 use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
+use crate::config::notify;
 pub(crate) use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
@@ -18,7 +19,7 @@ use shoal_protocol::resp::{Args, Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 /// Maximum size of the answers that a connection waits for at once, estimated from earlier answers.
@@ -221,19 +222,34 @@ pub struct Forwarded {
 #[derive(Clone, Copy)]
 pub(crate) struct Validation {
     /// How many keys it names, or how many partitions it covers if it names none.
-    pub(crate) count: NonZeroUsize,
-    pub(crate) placed_ns: u64,
+    pub(crate) count: NonZeroU32,
+    /// A time before any of its parts has run.
+    pub(crate) since_ns: u64,
+    /// False if it [must run only once](may_read_twice), and so takes its locks first.
+    pub(crate) is_optimistic: bool,
+}
+
+/// Whether nobody would notice if a read of keys in database `db` ran twice. A miss may raise an event, and only the first reader of a stale
+/// value is told to refill it.
+pub(crate) fn may_read_twice(state: &State, db: usize) -> bool {
+    !state.notifies(notify::KEY_MISS) && !state.caches.keeps_stale(db)
 }
 
 impl Validation {
     /// For a read of `count` keys or partitions that is placed now. A single one needs none.
     pub(crate) fn of(state: &State, count: usize) -> Option<Validation> {
-        let count = NonZeroUsize::new(count).filter(|count| count.get() > 1)?;
-        Some(Validation { count, placed_ns: state.cluster.now_ns() })
+        let count = NonZeroU32::new(count as u32).filter(|count| count.get() > 1)?;
+        Some(Validation { count, since_ns: state.cluster.now_ns(), is_optimistic: true })
     }
 }
 
 impl Forwarded {
+    /// Whether its parts must not be sent before it has its locks.
+    #[inline]
+    pub(crate) fn locks_first(&self) -> bool {
+        self.validation.is_some_and(|validation| !validation.is_optimistic)
+    }
+
     /// What its parts read or change.
     pub(crate) fn footprints(&self, state: &State) -> Vec<Footprint> {
         let mut all = Vec::new();

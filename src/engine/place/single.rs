@@ -4,7 +4,7 @@
 //! says what it waits for. The steps have one caller each, and are inlined, as every request in a cluster takes them.
 
 use super::distributed::{Distributed, is_bulk_write, runs_script};
-use super::forwarded::{self, Part, Parts, Target};
+use super::forwarded::{self, Part, Parts, Target, may_read_twice};
 use super::locked::{self, Passage};
 use super::redirect::moved;
 use super::watch::Watch;
@@ -14,7 +14,6 @@ use super::{
     copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator, is_spread,
     is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter, waves,
 };
-use crate::config::notify;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
 use crate::engine::run::blocking::promises;
@@ -79,6 +78,9 @@ fn on_whole_keyspace(
         push(context, parts, merge).validation = validation;
         // A request in slices may be sent again for the rest, and must not then see what later requests have written.
         context.client.pipeline.ends_batch |= command.is(Fact::Sliced);
+        // If it is read again, so are the reads behind it.
+        context.client.pipeline.ends_batch |=
+            validation.is_some() && !may_read_twice(context.state, context.client.db);
         return Some(Flow::Next);
     }
     // A request that is refused must have done nothing, not even in warm mode: it is sent again.
@@ -170,7 +172,7 @@ fn span(context: &RequestContext, row: &Row, args: Args, held: &Held<'_>) -> Spa
     } else if held.len() == 1 {
         Span::One
     } else if is_spread(command, args) && !command.may_change() {
-        if may_read_twice(context) { Span::BulkRead } else { Span::JointRead }
+        if may_read_twice(context.state, context.client.db) { Span::BulkRead } else { Span::JointRead }
     } else if Distributed::changes_several(row) && is_replicated() {
         Span::JointWrite
     } else if leased::is_atomic_read(context, command, args, held) && is_replicated() {
@@ -178,12 +180,6 @@ fn span(context: &RequestContext, row: &Row, args: Args, held: &Held<'_>) -> Spa
     } else {
         Span::Joint
     }
-}
-
-/// Whether nobody would notice if a read ran twice. A miss may raise an event, and only the first reader of a stale value is told to
-/// refill it.
-fn may_read_twice(context: &RequestContext) -> bool {
-    !context.state.notifies(notify::KEY_MISS) && !context.state.caches.keeps_stale(context.client.db)
 }
 
 /// What a command needs that has keys of other nodes.

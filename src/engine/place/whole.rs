@@ -33,7 +33,7 @@ pub(super) fn shared(command: &Command) -> Option<Merge> {
 }
 
 /// Whether a command changes all partitions under their locks, as a flush does.
-pub(in crate::engine) fn changes_at_once(command: &Command) -> bool {
+pub(crate) fn changes_at_once(command: &Command) -> bool {
     command.flags.has(flag::WRITE.or(flag::ATOMIC)) && command.spread == Spread::Partitions(Merge::Same)
 }
 
@@ -54,8 +54,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     let (keyspace, db) = (&context.state.keyspace, context.client.db);
     let reached = || reach(&keyspace.sharding(), db, keyspace.databases(), command, args);
     let in_partitions = |merge| {
-        // A read goes only to the partitions that it reaches. A write goes to all, as any node may have caching clients
-        // to invalidate.
+        // A read goes only to the partitions that it reaches.
         let partitions = Some(reached()).filter(|reached| !command.may_change() && !reached.is_empty());
         let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
         Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))

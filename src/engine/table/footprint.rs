@@ -145,7 +145,7 @@ pub(crate) fn is_unrecordable_read(state: &State, db: usize, part: &Part) -> boo
 
 /// Whether one record can have the whole answer to a part that reads these `partitions`.
 pub(crate) fn is_recordable(state: &State, db: usize, part: &Part, partitions: PartitionSet) -> bool {
-    // The items of a `get`, and the partitions of a command on all keys, are locked one by one.
+    // A `get` of several items may be continued, and most commands on all keys lock their partitions one by one.
     let is_read_at_once = || {
         if part.form == Form::Single
             && table::find(part.requests[0].as_args()).is_ok_and(|row| row.only_key > 0)

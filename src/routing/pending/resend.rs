@@ -240,6 +240,7 @@ impl Slot<'_> {
         let is_plain = matches!(part.target, Target::Partition(_))
             && !matches!(request.merge, Merge::Scan(_))
             && !request.begins_watch()
+            && !request.locks_first()
             && !large::is_large(part)
             && part.form.token().is_none()
             && worker.state.keyspace.is_sharded_as(&request.sharding)

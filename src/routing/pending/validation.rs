@@ -1,7 +1,7 @@
 //! Makes a read atomic whose parts have run at different instants, such as an MGET of keys on several nodes.
 //!
 //! Each part reports for how long its keys had been unchanged (`state/replication/stability.rs`). If that is longer than the request has
-//! taken, all its values held at the instant at which it was placed. Otherwise it is read again, under locks. This is optimistic
+//! taken, all its values held at the instant at which it was sent. Otherwise it is read again, under locks. This is optimistic
 //! validation, as in Silo and FaRM. It compares durations, so the nodes' clocks need not agree.
 //!
 //! A node of 0.4.0 reports nothing, so its keys are always read again.
@@ -19,13 +19,27 @@ use crate::state::replication::read_leases::with_margin;
 use crate::state::transaction::{Mode, Use};
 use crate::transaction::coordinator::Coordinator;
 use crate::worker::codec::MEMCACHED_ERROR;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// For how long a first read of memcached holds its locks. It may be waiting for a region's step or for memory, which may wait for these.
+const FIRST_PATIENCE: Duration = Duration::from_millis(250);
 
 /// Whether the answers to `request` need no second read. The `report` has those of all its parts.
 pub(in crate::routing) fn passes(state: &State, request: &Forwarded, report: &Report) -> bool {
-    request.validation.is_none_or(|Validation { count, placed_ns }| {
+    request.validation.is_none_or(|Validation { count, since_ns, .. }| {
         let unchanged = report.unchanged();
-        unchanged.count == count.get() && unchanged.for_ns > with_margin(state.cluster.now_ns() - placed_ns)
+        unchanged.count == count.get() as usize
+            && unchanged.for_ns > with_margin(state.cluster.now_ns() - since_ns)
     })
+}
+
+/// Notes that the parts of `request` are about to be sent, which may be long after it was placed.
+#[inline]
+pub(in crate::routing) fn begin(state: &State, request: &mut Forwarded) {
+    if let Some(validation) = &mut request.validation {
+        validation.since_ns = state.cluster.now_ns();
+    }
 }
 
 /// The keys that the requests of a wave have read again. Later reads of them must not show an older state.
@@ -51,9 +65,7 @@ impl Reread {
             return;
         }
         asked.fill_with(|| None);
-        if let Some(validation) = &mut request.validation {
-            validation.placed_ns = state.cluster.now_ns();
-        }
+        begin(state, request);
         self.add(state, request);
     }
 }
@@ -83,7 +95,7 @@ impl PendingRequest<'_> {
     }
 
     /// A transaction cannot run the requests of memcached. So one only holds the locks, while the parts are sent once more.
-    async fn read_items_under_locks(&mut self) -> Vec<u8> {
+    pub(super) async fn read_items_under_locks(&mut self) -> Vec<u8> {
         let (worker, request) = (self.worker, self.request);
         let (state, db, net) = (&*worker.state, request.caller.db, network::of(worker));
         let copy =
@@ -92,6 +104,7 @@ impl PendingRequest<'_> {
         again.sharding = request.sharding.clone();
         // It must not queue behind later requests of its connection, which may be waiting for these locks.
         again.caller.client = !again.caller.client;
+        let mut patience = FIRST_PATIENCE;
         loop {
             let mut locks = Vec::new();
             for part in &request.parts {
@@ -110,8 +123,11 @@ impl PendingRequest<'_> {
             let (mut asked, _numbers) =
                 ask_all(worker, self.client, std::slice::from_ref(&again), state.cluster.version());
             let mut pending = PendingRequest { later: &[], ..self.with(&again) };
-            let answer = Box::pin(pending.resolve_parts(&mut asked)).await;
-            if self.failure.is_some() || locked.release().await {
+            let answer = timeout(patience, Box::pin(pending.resolve_parts(&mut asked))).await;
+            patience *= 2;
+            let Ok(answer) = answer else { continue };
+            // A read that removes an expired key breaks its lock, and may have taken the turn to refill it.
+            if self.failure.is_some() || locked.release().await || request.locks_first() {
                 return answer;
             }
         }

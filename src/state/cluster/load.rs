@@ -151,7 +151,13 @@ impl Loads {
         self.read(node, now_ns, |told| told.report.load)
     }
 
-    /// The same for its storage.
+    /// Whether another node has lately used three quarters of its `maxmemory`.
+    pub(crate) fn is_any_nearly_full(&self) -> bool {
+        let is_nearly_full = |load: Load| load.max_bytes > 0 && load.used_bytes > load.max_bytes / 4 * 3;
+        self.told.lock().values().any(|told| is_nearly_full(told.report.load))
+    }
+
+    /// [`Loads::of`] for its storage.
     pub(crate) fn storage_of(&self, node: NodeId, now_ns: u64) -> Option<Storage> {
         self.read(node, now_ns, |told| told.report.storage.clone())
     }

@@ -10,6 +10,7 @@ use crate::store::entry::Entry;
 use crate::store::index::Index;
 use crate::store::value::Object;
 use crossbeam::channel::{Receiver, Sender, unbounded};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Values with at most this many elements are dropped where they are: passing them on would cost as much.
@@ -83,7 +84,7 @@ pub(crate) struct Lazyfree {
     jobs: Sender<Job>,
     queue: Receiver<Job>,
     pending: AtomicUsize,
-    pending_bytes: AtomicUsize,
+    pending_bytes: Arc<AtomicUsize>,
     freed: AtomicU64,
     portions: EventCount,
 }
@@ -95,14 +96,32 @@ impl Default for Lazyfree {
             jobs,
             queue,
             pending: AtomicUsize::new(0),
-            pending_bytes: AtomicUsize::new(0),
+            pending_bytes: Arc::default(),
             freed: AtomicU64::new(0),
             portions: EventCount::default(),
         }
     }
 }
 
+/// Counts some bytes as about to be freed, until it is dropped.
+pub(crate) struct Expected {
+    pending_bytes: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Drop for Expected {
+    fn drop(&mut self) {
+        self.pending_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 impl Lazyfree {
+    /// Counts the `bytes` that an undo log keeps until its commit. Other keys would otherwise be evicted for them.
+    pub(crate) fn expect(&self, bytes: usize) -> Expected {
+        self.announce(bytes);
+        Expected { pending_bytes: Arc::clone(&self.pending_bytes), bytes }
+    }
+
     /// Queues `garbage` for the thread.
     pub(crate) fn add(&self, garbage: Garbage) {
         let bytes = garbage.bytes();

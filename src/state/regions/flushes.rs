@@ -1,4 +1,4 @@
-//! The flushes of this node's clients, and whether new ones are held back for a step of a region (`regions/flushes.rs`).
+//! The `flush_all` requests of this node's memcached clients, and whether new ones are held back for a step of a region (`regions/flushes.rs`).
 //!
 //! Invariant: no flush begins while `held_for` is set.
 

@@ -193,12 +193,12 @@ impl Attempt {
     }
 
     /// Tells the `uncommitted` partitions to commit with this `record`, after which all may forget the transaction.
-    /// That goes on in the background, unless the reply has to wait for an announcement, or for the memory that a flush frees.
+    /// That goes on in the background, unless the reply has to wait for an announcement, or [for memory](Attempt::awaits_commit).
     pub(super) async fn finish(&self, ballot: Ballot, uncommitted: PartitionSet, record: Record) {
         let net = Rc::clone(self.net());
         let id = self.id;
         let running = self.running.clone();
-        let is_awaited = self.messages.announcement.is_some() || self.is_on_all_keys;
+        let is_awaited = self.messages.announcement.is_some() || self.awaits_commit;
         let (done, finished) = is_awaited.then(oneshot::channel::<()>).unzip();
         let finishing = async move {
             if outcome::commit(&net, id, uncommitted, &record).await.is_some() {

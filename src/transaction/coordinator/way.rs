@@ -6,6 +6,8 @@ use crate::engine::place::distributed::Distributed;
 use crate::engine::record;
 use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
+use crate::state::State;
+use crate::state::keyspace::evict;
 use crate::state::transaction::{Call, Expect};
 use crate::transaction::attempt::{Abort, Attempt, CommitError, Pending, Way};
 use crate::transaction::plan::{InTurn, Plan};
@@ -62,9 +64,10 @@ impl Coordinator<'_> {
             None => {
                 attempt.plan(plan.locks().chain(self.learned.iter())).await?;
                 attempt.time.may_abort = self.late_attempts < MAX_LATE_ATTEMPTS;
-                attempt.is_on_all_keys =
+                let is_on_all_keys =
                     request.requests.iter().any(|(row, _)| row.command.flags.has(flag::ATOMIC));
-                if attempt.is_on_all_keys {
+                attempt.awaits_commit = is_on_all_keys || makes_room(state, self.client.db, request);
+                if is_on_all_keys {
                     Box::pin(self.lock_whole(attempt)).await?;
                 } else if self.late_attempts > 0 {
                     attempt.lock_all().await?;
@@ -143,4 +146,14 @@ impl Coordinator<'_> {
         };
         Ok(self.answer(attempt, request, vec![done]))
     }
+}
+
+/// Whether `request` is a DEL or the like, and a write behind it could be refused or evict keys unless its memory is free by then.
+fn makes_room(state: &State, db: usize, request: &Distributed) -> bool {
+    request.is_bulk()
+        && request
+            .requests
+            .iter()
+            .all(|(row, _)| row.command.may_change() && !row.command.flags.has(flag::DENYOOM))
+        && (evict::is_over_for(state, db) || state.cluster.loads.is_any_nearly_full())
 }

@@ -9,7 +9,7 @@
 pub(crate) mod spare;
 
 use super::{DbKey, Dbs, Partition, Timed};
-use crate::state::keyspace::lazyfree::Garbage;
+use crate::state::keyspace::lazyfree::{Expected, Garbage, Lazyfree};
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Role;
 use crate::state::transaction::{Claim, Event, PartitionChange, StoredChange, TransactionId};
@@ -41,7 +41,7 @@ enum Undo {
     /// The key had these remains.
     Remains(DbKey, Option<Entry>),
     /// The database had these entries.
-    Table(usize, Box<Db>),
+    Table(usize, Box<(Db, Expected)>),
     /// These databases were the other way round.
     Swap(usize, usize),
 }
@@ -141,9 +141,10 @@ impl Uncommitted {
     }
 
     /// Saves the entries of a database that was cleared.
-    pub(crate) fn save_table(&mut self, db: usize, table: Db) {
+    pub(crate) fn save_table(&mut self, lazyfree: &Lazyfree, db: usize, table: Db) {
         self.saved.clear();
-        self.log.push(Undo::Table(db, Box::new(table)));
+        let expected = lazyfree.expect(table.bytes_to_free());
+        self.log.push(Undo::Table(db, Box::new((table, expected))));
     }
 
     /// Records that two databases were swapped.
@@ -265,7 +266,7 @@ impl Undo {
             }
             Undo::Remains((db, key), None) => drop(dbs[db].take_remains(hash(&key), &key)),
             Undo::Remains((db, _), Some(remains)) => drop(dbs[db].put_remains(remains, now_ms)),
-            Undo::Table(db, table) => dbs[db] = *table,
+            Undo::Table(db, saved) => dbs[db] = saved.0,
             Undo::Swap(a, b) => dbs.swap(a, b),
         }
     }
@@ -362,7 +363,7 @@ impl Partition {
         for undo in log.drain(..) {
             match undo {
                 Undo::Entry(_, entry) => drop(state.lazyfree.dispose_entry(entry, true)),
-                Undo::Table(_, table) => state.lazyfree.add(Garbage::Tables(vec![*table])),
+                Undo::Table(_, saved) => state.lazyfree.add(Garbage::Tables(vec![saved.0])),
                 Undo::Absent(_) | Undo::Part(..) | Undo::Moved(..) | Undo::Remains(..) | Undo::Swap(..) => {}
             }
         }
@@ -378,7 +379,7 @@ impl Partition {
             match (undo, undo.key()) {
                 (_, Some((db, key))) => own.remember(db, key),
                 (Undo::Remains((db, key), _), _) => own.remember(*db, key),
-                (Undo::Table(_, table), _) if table.holds_nothing() => {}
+                (Undo::Table(_, saved), _) if saved.0.holds_nothing() => {}
                 _ => {
                     own.history.forget();
                     own.stability.note_all();
