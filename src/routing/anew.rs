@@ -123,7 +123,6 @@ impl PendingRequest<'_> {
             given_up: PartitionSet::default(),
             failure: self.failure,
             lone_answers: 0,
-            has_read_again: false,
         }
     }
 }

@@ -3,10 +3,12 @@
 //! Replies usually leave at the end of the batch, which is short enough for answers that are not large. If large ones take too much
 //! memory, the batch waits until its client has read the first ones. Answers that arrive meanwhile may be dropped (`size.rs`).
 
+mod repeats;
+
 use super::flight::Flight;
 use super::outcome::Failure;
 use super::pending::resend::Resender;
-use super::pending::validation::{self, Reread};
+use super::pending::validation;
 use super::run::{self, Numbers};
 use super::{
     Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
@@ -20,7 +22,7 @@ use crate::engine::place::distributed::{Distributed, runs_script};
 use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::engine::place::stages;
 use crate::engine::place::waves::signal;
-use crate::engine::record::report::Report;
+use crate::engine::record::report::{Detail, Report};
 use crate::engine::settle::messages;
 use crate::engine::settle::unconfirmed::Answered;
 use crate::engine::table::command::{Merge, flag};
@@ -34,6 +36,7 @@ use crate::transaction::coordinator::Outcome;
 use crate::worker::tasks::erased;
 use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
+use repeats::{Placed, Repeats};
 use shoal_protocol::resp::{Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -206,7 +209,9 @@ impl<'a> Batch<'a> {
             let mut places = &places[place..];
             if let Some(count) = combined::count(&self.worker.state, self.client, requests, place) {
                 self.await_local_changes().await;
-                if self.answer_combined(&requests[..count], places).await {
+                let mut placed = Vec::from_iter(places.iter().copied().zip(&requests[..count]));
+                placed.sort_unstable_by_key(|(place, _)| *place);
+                if self.answer_combined(&placed).await {
                     requests = &mut requests[count..];
                     self.reply_early(place + count).await;
                     continue;
@@ -354,16 +359,14 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Answers the `requests` by one transaction; false if nothing was done.
-    async fn answer_combined(&mut self, requests: &[Forwarded], places: &[usize]) -> bool {
-        let mut placed = Vec::from_iter(places.iter().copied().zip(requests));
-        placed.sort_unstable_by_key(|(place, _)| *place);
+    /// Answers the `placed` requests by one transaction, in their order; false if nothing was done.
+    async fn answer_combined(&mut self, placed: &[Placed<'_>]) -> bool {
         let began = Instant::now();
         let in_order = Vec::from_iter(placed.iter().map(|(_, request)| *request));
         let outcomes = Box::pin(combined::run(self.worker, self.client, &in_order)).await;
         *self.until += began.elapsed();
         let Some(outcomes) = outcomes else { return false };
-        for ((place, request), outcome) in placed.into_iter().zip(outcomes) {
+        for (&(place, request), outcome) in placed.iter().zip(outcomes) {
             self.note_changes(request.distributed.as_deref());
             let answer = if let Outcome::Answered(reply) = outcome {
                 memory::set_aside(reply).into()
@@ -407,29 +410,37 @@ impl<'a> Batch<'a> {
                 }
             };
             let mut done = 0;
-            let (mut resender, mut reread) = (Resender::default(), Reread::default());
+            let (mut resender, mut repeats) = (Resender::default(), Repeats::default());
             while let Some(request) = sent.split_off_first_mut() {
                 let parts = &mut asked[done..][..request.parts.len()];
                 done += parts.len();
                 let place = places.next().expect("one for each request");
-                reread.apply(&self.worker.state, request, parts);
-                let (answer, was_sent_alone) = match ready_answer(request, parts, &mut self.client.report) {
-                    Some(answer) => (answer, false),
-                    None => self.await_answer(request, place, parts, sent, &mut reread).await,
-                };
-                numbers.note_answer(&answer);
-                let length = answer.len();
-                self.note_answer(request, place, answer);
+                let (answer, was_sent_alone) =
+                    if request.locks_first() || repeats.are_followed_by(&self.worker.state, request) {
+                        parts.fill_with(|| None);
+                        (None, false)
+                    } else if let Some(answer) = ready_answer(request, parts, &mut self.client.report) {
+                        (Some(answer), false)
+                    } else {
+                        self.await_answer(request, place, parts, sent).await
+                    };
+                let length = answer.as_ref().map_or(0, Bytes::len);
+                if let Some(answer) = answer {
+                    numbers.note_answer(&answer);
+                    self.note_answer(request, place, answer);
+                } else {
+                    repeats.add(&self.worker.state, place, request);
+                }
                 if std::mem::take(&mut self.client.request.has_dropped_answer) {
                     size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
                     resender.expect_answers_of(length, sent.len());
                 }
                 // The first place that is unanswered may belong to a later wave.
-                if self.outlet.is_some()
-                    && memory::fills_window(self.bytes)
-                    && let Some(count) = places.clone().min().filter(|count| *count > self.taken)
-                {
-                    Box::pin(self.drain(count, sent, &asked[done..])).await;
+                if self.outlet.is_some() && memory::fills_window(self.bytes) {
+                    Box::pin(self.repeat(&std::mem::take(&mut repeats.requests))).await;
+                    if let Some(count) = places.clone().min().filter(|count| *count > self.taken) {
+                        Box::pin(self.drain(count, sent, &asked[done..])).await;
+                    }
                 }
                 if was_sent_alone && !sent.is_empty() {
                     let began = Instant::now();
@@ -437,20 +448,22 @@ impl<'a> Batch<'a> {
                     *self.until += began.elapsed();
                 }
             }
+            if !repeats.requests.is_empty() {
+                Box::pin(self.repeat(&repeats.requests)).await;
+            }
         }
     }
 
     /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also
     /// returns whether a part has taken a round trip of its own, in which case the later requests probably have to be
-    /// sent again.
+    /// sent again. There is no answer if it has failed its validation.
     async fn await_answer(
         &mut self,
         request: &mut Forwarded,
         place: usize,
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
-        reread: &mut Reread,
-    ) -> (Bytes, bool) {
+    ) -> (Option<Bytes>, bool) {
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut awaiting = AnswerWait::begin(self.client, number);
         let distributed = request.distributed.take();
@@ -474,11 +487,15 @@ impl<'a> Batch<'a> {
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let was_sent_alone = pending.lone_answers > 0;
-        if pending.has_read_again {
-            reread.add(&self.worker.state, request);
-        }
+        let is_invalid = pending.is_invalid(&answer);
         self.client.request.later_requests = 0;
-        (self.conclude(request, place, awaiting, answer), was_sent_alone)
+        if is_invalid {
+            // The keys that it has found expired may have raised events.
+            messages::answered(self.client, request, place);
+            self.client.report.begin(Detail::Off);
+            return (None, was_sent_alone);
+        }
+        (Some(self.conclude(request, place, awaiting, answer)), was_sent_alone)
     }
 
     /// Notes what an awaited `answer` depends on, and how it has failed.

@@ -3,7 +3,7 @@
 
 use super::network;
 use super::pending::as_distributed;
-use crate::engine::client::Client;
+use crate::engine::client::{Client, Requester};
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded};
 use crate::engine::place::stages::{self, Overlaps};
@@ -31,40 +31,14 @@ const MAX_BYTES: usize = 512 << 10;
 /// batch.
 pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], place: usize) -> Option<usize> {
     let caller = &requests[0].caller;
-    if !stages::may_combine(state, caller) {
-        return None;
-    }
-    // The messages of a transaction are released together, so no PUBLISH may lie between them.
-    let may_publish = !client.has_steps_after(place);
-    if state.are_events_heard() && !may_publish {
-        return None;
-    }
-    // Only the release says where messages stand among events. Without it, the event of a later write to a key could come first.
-    let may_publish = may_publish && !state.are_events_heard();
+    let is_combinable = criterion(state, client, caller, place)?;
     let mut overlaps = Overlaps::new(state, caller);
-    let fits = |args: Args| {
-        table::find(args).is_ok_and(|row| {
-            stages::is_combinable(state, row, args)
-                && (may_publish || !row.command.flags.any(flag::PUBSUB | flag::SCRIPT))
-        })
-    };
-    let is_combinable = |request: &Forwarded| {
-        let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
-        let is_unwatched = request.caller.watch.is_none()
-            && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
-        request.is_counted
-            && request.caller.is_like(caller)
-            && request.caller.tracker.is_some() == caller.tracker.is_some()
-            && is_whole
-            && is_unwatched
-            && commands_of(request).all(fits)
-    };
     let mut len = 0;
     let mut waves = 0;
     let mut commands = 0;
     let mut bytes = 0;
     for stage in stages::split(requests) {
-        if stage.len() > stages::MAX_REQUESTS || !stage.iter().all(is_combinable) {
+        if stage.len() > stages::MAX_REQUESTS || !stage.iter().all(&is_combinable) {
             break;
         }
         if !stage.iter().all(|request| overlaps.add(commands_of(request))) {
@@ -90,7 +64,58 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
     (waves >= MIN_WAVES).then_some(len)
 }
 
-/// Runs `requests` that [`count`] has accepted, and returns their outcomes; `None` if nothing was done.
+/// How many of the first `reads`, which are to be repeated, may share a transaction. The first one has index `place` in its batch.
+pub(super) fn count_reads<'r>(
+    state: &State,
+    client: &Client,
+    reads: impl Iterator<Item = &'r Forwarded>,
+    place: usize,
+) -> usize {
+    let mut reads = reads.peekable();
+    let Some(caller) = reads.peek().map(|first| &first.caller) else { return 0 };
+    let Some(is_combinable) = criterion(state, client, caller, place) else { return 0 };
+    let (mut overlaps, mut bytes) = (Overlaps::new(state, caller), 0);
+    let fits = |request: &&Forwarded| {
+        bytes += commands_of(request).map(|args| args.extent()).sum::<usize>();
+        bytes <= MAX_BYTES && is_combinable(request) && overlaps.add(commands_of(request))
+    };
+    reads.take_while(fits).count()
+}
+
+/// Tells which requests may share a transaction with that of `caller` at `place`; `None` if none may.
+fn criterion(
+    state: &State,
+    client: &Client,
+    caller: &Requester,
+    place: usize,
+) -> Option<impl Fn(&Forwarded) -> bool> {
+    // The messages of a transaction are released together, so no PUBLISH may lie between them.
+    let may_publish = !client.has_steps_after(place);
+    if !stages::may_combine(state, caller) || (state.are_events_heard() && !may_publish) {
+        return None;
+    }
+    // Only the release says where messages stand among events. Without it, the event of a later write to a key could come first.
+    let may_publish = may_publish && !state.are_events_heard();
+    let fits = move |args: Args| {
+        table::find(args).is_ok_and(|row| {
+            stages::is_combinable(state, row, args)
+                && (may_publish || !row.command.flags.any(flag::PUBSUB | flag::SCRIPT))
+        })
+    };
+    Some(move |request: &Forwarded| {
+        let is_whole = request.parts.iter().all(|part| matches!(part.form, Form::Single | Form::Transaction));
+        let is_unwatched = request.caller.watch.is_none()
+            && request.distributed.as_ref().is_none_or(|distributed| !distributed.watches());
+        request.is_counted
+            && request.caller.is_like(caller)
+            && request.caller.tracker.is_some() == caller.tracker.is_some()
+            && is_whole
+            && is_unwatched
+            && commands_of(request).all(fits)
+    })
+}
+
+/// Runs `requests` that [`count`] or [`count_reads`] has accepted, and returns their outcomes; `None` if nothing was done.
 pub(super) async fn run(
     worker: &Rc<Worker>,
     client: &mut Client,

@@ -9,13 +9,16 @@ use super::{PendingRequest, UNKNOWN, is_overdue, unserved_error};
 use crate::command::script;
 use crate::engine::place::distributed::{Distributed, RequestKind};
 use crate::engine::run::{blocking::Vain, multi};
+use crate::engine::table::facts::Fact;
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
-use shoal_protocol::resp::Args;
+use shoal_protocol::resp::{Args, Proto};
 use std::time::Duration;
 
 /// Delay before this node's scripts are tried again while a busy script holds them.
 const SCRIPTS_DELAY: Duration = Duration::from_millis(1);
+/// The push that invalidates all keys.
+const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
 impl PendingRequest<'_> {
     /// Runs a distributed request and returns its reply.
@@ -23,7 +26,7 @@ impl PendingRequest<'_> {
         for (_, args) in &distributed.requests {
             self.learn_script(args.as_args()).await;
         }
-        let reply = match (distributed.kind, distributed.requests.first()) {
+        let mut reply = match (distributed.kind, distributed.requests.first()) {
             (RequestKind::Single, Some((row, args)))
                 if let Some(how) = row.command.redefinition(args.as_args()) =>
             {
@@ -32,7 +35,18 @@ impl PendingRequest<'_> {
             _ => self.run_distributed(&distributed).await,
         };
         multi::end_watches(&self.worker.state, std::mem::take(&mut distributed.watching));
+        let is_flush = matches!(&*distributed.requests, [(row, _)] if row.is(Fact::Flushes));
+        if is_flush && reply == b"+OK\r\n" && self.tracks_itself() {
+            // Each node's invalidation follows. A client that has the reply must already have emptied its own cache.
+            reply.splice(..0, *FLUSHED);
+        }
         reply
+    }
+
+    /// Whether invalidations are pushed to the client's own connection.
+    fn tracks_itself(&self) -> bool {
+        self.request.caller.proto == Proto::Resp3
+            && self.client.tracking.as_ref().is_some_and(|tracked| tracked.tracker.redirect.is_none())
     }
 
     /// Fetches the script that a request calls by its digest, if only other nodes know it.

@@ -50,8 +50,6 @@ pub(crate) struct PendingRequest<'a> {
     pub(super) failure: &'a mut Option<Failure>,
     /// How many of its parts have taken a round trip of their own. What follows such a part is [sent again](resend) together.
     pub(super) lone_answers: usize,
-    /// Whether it has failed its [`validation`], and has been read again.
-    pub(super) has_read_again: bool,
 }
 
 impl<'a> PendingRequest<'a> {
@@ -73,7 +71,6 @@ impl<'a> PendingRequest<'a> {
             given_up: PartitionSet::default(),
             failure,
             lone_answers: 0,
-            has_read_again: false,
         }
     }
 
@@ -82,9 +79,6 @@ impl<'a> PendingRequest<'a> {
         let request = self.request;
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
-        }
-        if request.locks_first() {
-            return Box::pin(self.read_items_under_locks()).await;
         }
         let mut answers = self.resolve_all(&request.parts, asked).await;
         if let Merge::Scan(_) = request.merge {
@@ -100,9 +94,6 @@ impl<'a> PendingRequest<'a> {
         };
         if let Some(conclude) = super::rounds::conclusion(request) {
             answer = Box::pin(self.conclude(conclude, answer)).await;
-        }
-        if self.is_invalid(&answer) {
-            return Box::pin(self.read_under_locks()).await;
         }
         if request.merge == Merge::MoreItems {
             let args = request.parts[0].requests[0].as_args();

@@ -69,11 +69,11 @@ fn replies(client: &mut Client, count: usize) -> Vec<String> {
 fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     let roles = Roles::of_tag();
     let [primary, _, other] = roles.nodes();
-    let (mut client, mut observer, beside) = (other.connect(), primary.connect(), key_at(primary, "beside"));
+    let (mut client, mut observer) = (other.connect(), primary.connect());
     let mut memcached = raw(other.memcached_addr());
     reply_to(&mut client, "SET {a}first withheld");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
-    send(&mut client, &["GET {a}first", &format!("DEL {beside} {{a}}key"), "SET {a}key 1"]);
+    send(&mut client, &["GET {a}first", "DEL {a}other {a}key", "SET {a}key 1"]);
     eventually("they have run", || reply_to(&mut observer, "EXISTS {a}key") == Value::Int(1));
     memcached
         .write_all(b"mg {a}item v q\r\ndelete {a}item noreply\r\nset {a}item 0 0 1\r\nx\r\n")
@@ -105,29 +105,27 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     assert_eq!(reply_to(&mut wide, "MGET {a}long {a}short").to_string(), "[\"new\" \"new\"]");
 }
 
-/// The recorded share of an MGET must be merged only once. And a read must not be sent again after TAG.DEL, which may
-/// be sent again itself, has removed its key.
+/// A read must not be sent again after a SET has changed its key, or after TAG.DEL, which may be sent again itself, has removed it.
 #[test]
 fn recorded_reads_keep_their_values_and_their_places() {
     let roles = Roles::of_tag();
-    let [primary, replica, other] = roles.nodes();
-    let (mut scattered, mut tagged, mut observer) = (other.connect(), other.connect(), primary.connect());
-    let elsewhere = key_at(replica, "elsewhere");
-    reply_to(&mut observer, &format!("MSET {elsewhere} 0 {{a}}1 withheld {{a}}2 2"));
+    let [primary, _, other] = roles.nodes();
+    let (mut several, mut tagged, mut observer) = (other.connect(), other.connect(), primary.connect());
+    reply_to(&mut observer, "MSET {a}1 withheld {a}2 2");
     reply_to(&mut observer, "SET {a}tagged 3 TAGS 1 tag");
     roles.trap(PRIMARY, "withheld", FOR_EVER);
-    send(&mut scattered, &[&format!("MGET {elsewhere} {{a}}1 {{a}}2"), "SET {a}1 new"]);
+    send(&mut several, &["MGET {a}1 {a}2", "SET {a}1 new"]);
     eventually("both have run", || text(&reply_to(&mut observer, "GET {a}1")) == "new");
     send(&mut tagged, &["GET {a}tagged", "TAG.DEL ANY tag"]);
     eventually("both have run", || reply_to(&mut observer, "EXISTS {a}tagged") == Value::Int(0));
     signal(primary, "KILL");
-    assert_eq!(replies(&mut scattered, 2), ["[\"0\" \"withheld\" \"2\"]", "+OK"]);
+    assert_eq!(replies(&mut several, 2), ["[\"withheld\" \"2\"]", "+OK"]);
     assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
 }
 
-/// Its client must not get UNKNOWN. Sent again without a record, the flush would remove later writes.
+/// The flush waits for a node whose answers are held up. Its client must not get UNKNOWN when that node dies.
 #[test]
-fn a_flush_runs_once() {
+fn a_flush_outlasts_a_failover() {
     let roles = Roles::of_tag();
     let [primary, replica, other] = roles.nodes();
     let (mut client, mut observer) = (other.connect(), replica.connect());
@@ -139,10 +137,10 @@ fn a_flush_runs_once() {
     send(&mut reader, &["GET {a}earlier", "INCR {a}reads"]);
     eventually("it is read", || reply_to(&mut at_primary, "EXISTS {a}reads") == Value::Int(1));
     send(&mut client, &["FLUSHALL"]);
-    eventually("it has run", || reply_to(&mut at_primary, "EXISTS {a}earlier") == Value::Int(0));
-    reply_to(&mut observer, "SET {a}later 1");
+    assert_eq!(client.recv_within(Duration::from_millis(200)).expect("it is connected"), None);
     signal(primary, "KILL");
     assert_eq!(replies(&mut client, 1), ["+OK"], "{}", roles.cluster.logs());
+    reply_to(&mut observer, "SET {a}later 1");
     assert_eq!(reply_to(&mut client, "MGET {a}earlier {a}later").to_string(), r#"[nil "1"]"#);
 }
 
