@@ -58,6 +58,8 @@ impl Clock {
     #[cold]
     fn resync(&mut self) {
         let before = std::mem::take(self);
+        // The counter may have run ahead of the system's clock, and a request may be measuring its time.
+        self.now_ns = self.now_ns.max(before.now_ns);
         let (Some(from), Some(to)) = (before.base_ticks, self.base_ticks) else { return };
         let (passed_ns, ticks) = (self.base_ns - before.base_ns, to.wrapping_sub(from));
         // A counter that stood still or jumped is not used until the length of its ticks is known again.
