@@ -28,26 +28,29 @@ const UNCONFIRMED: CmdError =
 /// Pauses all nodes for `timeout_ms`.
 pub(crate) async fn begin(worker: &Rc<Worker>, mode: Paused, timeout_ms: i64) -> Result<(), CmdError> {
     // Most failures show here, before anything is paused. And the wait for a node that has just died does not use up the timeout.
-    confirm(worker, 0, UNREACHABLE).await?;
-    share(worker, Period::new(mode, unix_ms().saturating_add(timeout_ms))).await
+    confirm(worker, 0, UNREACHABLE).await?.then_some(()).ok_or(OUTDATED)?;
+    let period = Period::new(mode, unix_ms().saturating_add(timeout_ms));
+    share(worker, period).await?.then_some(()).ok_or(UNCONFIRMED)
 }
 
 /// Ends the pause at all nodes.
 pub(crate) async fn end(worker: &Rc<Worker>) -> Result<(), CmdError> {
-    share(worker, Period::default()).await
+    // A node that does not obey pauses has none to end.
+    share(worker, Period::default()).await.map(drop)
 }
 
-async fn share(worker: &Rc<Worker>, period: Period) -> Result<(), CmdError> {
+/// Returns whether all nodes obey the `period`.
+async fn share(worker: &Rc<Worker>, period: Period) -> Result<bool, CmdError> {
     match worker.state.cluster.agree_on(vec![period.entry()]).await {
         Some(Outcome::Set(version)) => confirm(worker, version, UNCONFIRMED).await,
         _ => Err(UNCONFIRMED),
     }
 }
 
-/// Waits until every node with a lease obeys the pause of the map's `version`. Fails with `late` if that takes too long.
-async fn confirm(worker: &Rc<Worker>, version: u64, late: CmdError) -> Result<(), CmdError> {
+/// Waits until every node with a lease has the map's `version`, and returns whether all obey its pause. Fails with `late` if that takes too long.
+async fn confirm(worker: &Rc<Worker>, version: u64, late: CmdError) -> Result<bool, CmdError> {
     let answers = users::answers(worker, version, SUBJECT, applied_here(&worker.state, version)).await;
-    if answers.ok_or(late)?.iter().all(|answer| *answer == OBEYED) { Ok(()) } else { Err(OUTDATED) }
+    Ok(answers.ok_or(late)?.iter().all(|answer| *answer == OBEYED))
 }
 
 /// Waits until this node and its gateways have the pause of the map's `version`. Returns the answer for whoever has asked.

@@ -182,7 +182,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 .flags(flags([STALE, flag::LOADING]))
                 .tips(NONDETERMINISTIC)
                 .doc("7.2.0", "", "Returns the shard ID of a node."),
-            sub("cluster|nodes", 2, nodes).tips(NONDETERMINISTIC).complexity("O(N)").doc(
+            sub("cluster|nodes", 2, nodes).fact(Fact::PassesPause).tips(NONDETERMINISTIC).complexity("O(N)").doc(
                 "3.0.0",
                 "",
                 "Returns the cluster configuration for a node.",

@@ -49,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .databases(Databases::At(&[1]))
         .doc("1.0.0", "index", "Changes the selected database."),
     command("quit", -1, Group::Connection, quit)
+        .fact(Fact::PassesPause)
         .fact(Fact::WhileSubscribed)
         .flags(ALWAYS.or(flag::RUNS_IN_MULTI))
         .doc("1.0.0", "", "Closes the connection."),
