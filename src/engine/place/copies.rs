@@ -1,5 +1,6 @@
 //! Which reads a node answers from its copies after READONLY, although they may be stale.
 
+use super::redirect::acts_as_shard;
 use crate::engine::context::RequestContext;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
@@ -14,6 +15,9 @@ use crate::state::replication::Role;
 pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<'_>) -> bool {
     if !context.client.shared.has_flag(client_flag::READONLY)
         || context.client.tracking.is_some()
+        // Under leases, the copies give current values. Clients such as Redisson send READONLY without being asked to.
+        || (context.state.cluster.read_leases.allows(context.client.db)
+            && !acts_as_shard(context.state, &context.client.shared))
         || command.may_change()
         || command.flags.has(flag::BLOCKING)
         || command.is(Fact::NeedsPrimary)

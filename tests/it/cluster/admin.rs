@@ -191,7 +191,7 @@ fn slots_go_where_they_are_moved_and_stay_until_the_plan_has_them_back() {
 
 #[test]
 fn readonly_connections_are_answered_out_of_copies() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &["--read-from", "primary"]);
     let mut writer = cluster.nodes[0].connect();
     let mut readers: Vec<Client> = cluster.nodes.iter().map(Server::connect).collect();
     for reader in &mut readers {

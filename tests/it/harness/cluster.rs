@@ -1,5 +1,6 @@
 //! Starts clusters, and clients that write to them.
 
+use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -304,4 +305,11 @@ pub fn assert_no_errors<'a>(cluster: &Cluster, written: impl IntoIterator<Item =
     if !errors.is_empty() {
         disturbed(format!("writers got {errors:?}{}", cluster.logs()));
     }
+}
+
+/// Gives `node` a `cluster-client-port`, and returns its address.
+pub fn open_cluster_client_port(node: &Server) -> SocketAddr {
+    let port = free_port().expect("a free port");
+    assert_eq!(harness::asking::node_text(node, &format!("CONFIG SET cluster-client-port {port}")), "OK");
+    SocketAddr::new(node.resp_addr().ip(), port)
 }

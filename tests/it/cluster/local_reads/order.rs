@@ -7,7 +7,7 @@ use shoal_testkit::resp::Client;
 use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 
 use super::{await_lease, last_reply, start};
-use crate::harness::cluster::{key_at, signal};
+use crate::harness::cluster::{key_at, open_cluster_client_port, signal};
 use crate::harness::eventually;
 
 /// A write of `first` that has run at the `primary`, but cannot reach a paused replica. `second` is another key of that node.
@@ -41,8 +41,9 @@ fn check(waits: impl Fn(&mut Scene) -> bool) {
         let cluster = start(&["--workers", "1"]);
         let [primary, other, paused] = &cluster.nodes[..] else { panic!("three nodes") };
         let [first, second] = ["first", "second"].map(|name| key_at(primary, name));
-        let mut scene = Scene { primary, observer: other.connect(), first, second, clients: Vec::new() };
-        await_lease(other, &mut scene.observer, &scene.first);
+        await_lease(other, &mut other.connect(), &first);
+        let observer = Client::connect_resp(open_cluster_client_port(other), 2).unwrap();
+        let mut scene = Scene { primary, observer, first, second, clients: Vec::new() };
         last_reply(&mut scene.observer, "READONLY");
         signal(paused, "STOP");
         let has_waited = waits(&mut scene);

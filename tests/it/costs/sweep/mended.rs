@@ -9,7 +9,7 @@ const CALM: [&str; 3] = ["--workers", "1", LONGEST_LEASE];
 /// Replicas are not sent the whole string when PFCOUNT caches its count, or ITEM.UNLOCK sets a lifetime or tags.
 #[test]
 fn a_replica_has_the_small_changes_of_long_strings() {
-    let cluster = Cluster::start_with(2, &CALM);
+    let cluster = Cluster::start_with(2, &[&CALM[..], &["--read-from", "primary"]].concat());
     let key = key_at(&cluster.nodes[0], "visitors");
     let (mut primary, mut replica) = (cluster.nodes[0].connect(), cluster.nodes[1].connect());
     replica.line("READONLY").unwrap();

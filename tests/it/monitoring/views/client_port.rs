@@ -8,23 +8,16 @@ use std::net::SocketAddr;
 
 use super::PATIENT;
 use crate::harness::asking::{node_text, reply_to, says};
-use crate::harness::cluster::{Cluster, key_at, member_with, signal};
+use crate::harness::cluster::{Cluster, key_at, member_with, open_cluster_client_port, signal};
 use crate::harness::{self, eventually, text};
 use crate::security::tls::{Authority, tunnel};
 
 const KEYS: usize = 300;
 
-/// Gives `node` a `cluster-client-port`, and returns its address.
-fn open_port(node: &Server) -> SocketAddr {
-    let port = free_port().expect("a free port");
-    assert_eq!(node_text(node, &format!("CONFIG SET cluster-client-port {port}")), "OK");
-    SocketAddr::new(node.resp_addr().ip(), port)
-}
-
 /// Three nodes with [`KEYS`] keys, and their ports for cluster-aware clients.
 fn start() -> (Cluster, Vec<SocketAddr>) {
     let cluster = Cluster::start_with(3, &PATIENT);
-    let ports = Vec::from_iter(cluster.nodes.iter().map(open_port));
+    let ports = Vec::from_iter(cluster.nodes.iter().map(open_cluster_client_port));
     await_primaries(&cluster, &ports);
     let mut client = cluster.nodes[0].connect();
     (0..KEYS).for_each(|number| assert_eq!(says(&mut client, &format!("SET k{number} 1")), "+OK"));
@@ -152,7 +145,7 @@ fn one_shard_is_shown_while_a_member_lacks_the_port() {
     assert_eq!(primaries(&mut connect(&ports[0])), [usual.port()].into());
     let moved = says(&mut connect(&ports[0]), &format!("GET {}", key_at(&cluster.nodes[1], "k")));
     assert!(moved.ends_with(&cluster.nodes[1].resp_addr().to_string()), "{moved}");
-    ports[2] = open_port(&cluster.nodes[2]);
+    ports[2] = open_cluster_client_port(&cluster.nodes[2]);
     await_primaries(&cluster, &ports);
 }
 
@@ -220,7 +213,7 @@ fn the_node_of_a_slot_lists_its_keys_in_an_unsharded_database() {
 fn the_port_has_tls_where_the_plain_port_is_off() {
     let authority = Authority::new("shards");
     let (node, tls) = authority.node(&["--tls-auth-clients", "no"]);
-    let port = open_port(&node);
+    let port = open_cluster_client_port(&node);
     let encrypted = |addr| connect(&tunnel(addr, authority.client(None)));
     assert_eq!(primaries(&mut connect(&port)), [port.port()].into());
     assert_eq!(primaries(&mut encrypted(tls)), [tls.port()].into());
