@@ -152,6 +152,15 @@ pub(crate) fn answer_blocking<'a>(
     })
 }
 
+/// What has become of a request that was sent.
+enum Answer {
+    Final(Bytes),
+    /// It is among the [`Repeats`], and its answer will have about so many `bytes`.
+    Later {
+        bytes: usize,
+    },
+}
+
 /// The state of the wait for one answer, from which [`Batch::conclude`] learns what the answer depends on.
 struct AnswerWait {
     began: Instant,
@@ -415,29 +424,37 @@ impl<'a> Batch<'a> {
                 let parts = &mut asked[done..][..request.parts.len()];
                 done += parts.len();
                 let place = places.next().expect("one for each request");
+                if repeats.must_precede(request) {
+                    Box::pin(self.repeat(&mut repeats)).await;
+                }
                 let (answer, was_sent_alone) =
                     if request.locks_first() || repeats.are_followed_by(&self.worker.state, request) {
                         parts.fill_with(|| None);
-                        (None, false)
+                        (Answer::Later { bytes: self.client.pipeline.answer_bytes }, false)
                     } else if let Some(answer) = ready_answer(request, parts, &mut self.client.report) {
-                        (Some(answer), false)
+                        (Answer::Final(answer), false)
                     } else {
                         self.await_answer(request, place, parts, sent).await
                     };
-                let length = answer.as_ref().map_or(0, Bytes::len);
-                if let Some(answer) = answer {
-                    numbers.note_answer(&answer);
-                    self.note_answer(request, place, answer);
-                } else {
-                    repeats.add(&self.worker.state, place, request);
-                }
+                let length = match answer {
+                    Answer::Final(answer) => {
+                        let length = answer.len();
+                        numbers.note_answer(&answer);
+                        self.note_answer(request, place, answer);
+                        length
+                    }
+                    Answer::Later { bytes } => {
+                        repeats.add(&self.worker.state, (place, request), bytes);
+                        bytes
+                    }
+                };
                 if std::mem::take(&mut self.client.request.has_dropped_answer) {
                     size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
                     resender.expect_answers_of(length, sent.len());
                 }
                 // The first place that is unanswered may belong to a later wave.
-                if self.outlet.is_some() && memory::fills_window(self.bytes) {
-                    Box::pin(self.repeat(&std::mem::take(&mut repeats.requests))).await;
+                if self.outlet.is_some() && memory::fills_window(self.bytes + repeats.bytes) {
+                    Box::pin(self.repeat(&mut repeats)).await;
                     if let Some(count) = places.clone().min().filter(|count| *count > self.taken) {
                         Box::pin(self.drain(count, sent, &asked[done..])).await;
                     }
@@ -448,22 +465,22 @@ impl<'a> Batch<'a> {
                     *self.until += began.elapsed();
                 }
             }
-            if !repeats.requests.is_empty() {
-                Box::pin(self.repeat(&repeats.requests)).await;
+            if !repeats.is_empty() {
+                Box::pin(self.repeat(&mut repeats)).await;
             }
         }
     }
 
     /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also
     /// returns whether a part has taken a round trip of its own, in which case the later requests probably have to be
-    /// sent again. There is no answer if it has failed its validation.
+    /// sent again.
     async fn await_answer(
         &mut self,
         request: &mut Forwarded,
         place: usize,
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
-    ) -> (Option<Bytes>, bool) {
+    ) -> (Answer, bool) {
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut awaiting = AnswerWait::begin(self.client, number);
         let distributed = request.distributed.take();
@@ -493,9 +510,10 @@ impl<'a> Batch<'a> {
             // The keys that it has found expired may have raised events.
             messages::answered(self.client, request, place);
             self.client.report.begin(Detail::Off);
-            return (None, was_sent_alone);
+            *self.until += awaiting.began.elapsed();
+            return (Answer::Later { bytes: answer.len() }, was_sent_alone);
         }
-        (Some(self.conclude(request, place, awaiting, answer)), was_sent_alone)
+        (Answer::Final(self.conclude(request, place, awaiting, answer)), was_sent_alone)
     }
 
     /// Notes what an awaited `answer` depends on, and how it has failed.

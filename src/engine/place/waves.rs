@@ -5,8 +5,8 @@
 //! have more go on in further stages (`stages.rs`).
 //!
 //! - A *signal*, such as a push or a deletion, comes after earlier changes (`waves/signal.rs`).
-//! - A change comes after earlier reads of its key that get no record, as a retry of such a read would see it
-//!   (`routing/run.rs`).
+//! - A change comes after earlier reads of its key that get no record or may fail their validation, as a retry of such a
+//!   read would see it (`routing/run.rs`).
 //! - A script may turn out to use any key. What follows a forwarded one waits for it, unless it goes to the same partition, which keeps
 //!   the order. Only a confined script (`confined.rs`) lets more pass.
 //!
@@ -446,7 +446,8 @@ impl Precedence {
         let is_long_read = has_long_answers
             && part.is_repeatable
             && commands.iter().any(|(row, _)| row.command.group != Group::String);
-        let delays_changes = is_long_read || is_unrecordable_read(state, db, part);
+        let delays_changes =
+            is_long_read || request.validation.is_some() || is_unrecordable_read(state, db, part);
         let note = |key: &[u8]| {
             if wave > 0 {
                 let previous = self.lanes.insert(lane(sharding, db, key), wave);

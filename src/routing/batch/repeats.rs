@@ -5,6 +5,7 @@
 
 use super::{AnswerWait, Batch};
 use crate::engine::memcache;
+use crate::engine::place::confined::scripts_of;
 use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::engine::record::report::{Detail, Report};
 use crate::engine::table::footprint::Footprints;
@@ -27,14 +28,31 @@ pub(super) type Placed<'r> = (usize, &'r Forwarded);
 /// The reads that are yet to be repeated.
 #[derive(Default)]
 pub(super) struct Repeats<'r> {
-    pub(super) requests: Vec<Placed<'r>>,
+    requests: Vec<Placed<'r>>,
+    /// The expected length of their answers.
+    pub(super) bytes: usize,
+    /// Their keys, and those of the wave's reads that have been repeated already.
     keys: Footprints,
 }
 
 impl<'r> Repeats<'r> {
-    pub(super) fn add(&mut self, state: &State, place: usize, request: &'r Forwarded) {
-        self.keys.add(&request.footprints(state));
-        self.requests.push((place, request));
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn add(&mut self, state: &State, read: Placed<'r>, bytes: usize) {
+        self.keys.add(&read.1.footprints(state));
+        self.requests.push(read);
+        self.bytes += bytes;
+    }
+
+    /// Whether they cannot wait for the answer to `request`, which may block, or use their keys as a distributed transaction.
+    #[inline]
+    pub(super) fn must_precede(&self, request: &Forwarded) -> bool {
+        !self.is_empty()
+            && (request.distributed.is_some()
+                || scripts_of(request).next().is_some()
+                || request.parts.iter().any(|part| part.form.token().is_some()))
     }
 
     /// Whether `request` reads any of their keys. It has to be repeated too, or it might show an older state than they do.
@@ -55,10 +73,13 @@ struct Tentative {
 }
 
 impl Batch<'_> {
-    /// Answers the reads, in their order.
-    pub(super) async fn repeat(&mut self, mut reads: &[Placed<'_>]) {
-        let state = &self.worker.state;
-        state.cluster.coordinated.reread.add(reads.len() as u64);
+    /// Answers the `repeats` so far, in their order.
+    pub(super) async fn repeat(&mut self, repeats: &mut Repeats<'_>) {
+        let (state, all) = (&self.worker.state, std::mem::take(&mut repeats.requests));
+        repeats.bytes = 0;
+        let count = all.iter().filter(|(_, request)| !request.locks_first()).count();
+        state.cluster.coordinated.reread.add(count as u64);
+        let mut reads = &all[..];
         while let [(place, first), ..] = *reads {
             let next = &reads[..reads.len().min(MAX_TOGETHER)];
             let count = if first.parts[0].form == Form::Memcached {

@@ -259,7 +259,7 @@ pub(crate) enum Output {
     /// The reply of a command.
     Reply {
         /// The reply in wire format.
-        #[serde(with = "wire::bytes")]
+        #[serde(with = "wire::reply")]
         bytes: Vec<u8>,
         /// How long the command has run, in ns.
         nanos: u64,

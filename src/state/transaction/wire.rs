@@ -52,6 +52,17 @@ pub(super) mod bytes {
     }
 }
 
+/// [`bytes`] for a reply, for which no key should be evicted.
+pub(super) mod reply {
+    pub(crate) use super::bytes::serialize;
+
+    pub(crate) fn deserialize<'de, D: super::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<u8>, D::Error> {
+        crate::memory::aside(|| super::bytes::deserialize(deserializer))
+    }
+}
+
 /// The encoding of a `Vec<Vec<u8>>`.
 pub(super) mod keys {
     use super::{Bytes, Deserializer, Serializer};

@@ -168,3 +168,19 @@ fn other_keys_stay_usable_while_such_commands_wait_for_a_silent_node() {
     signal(&cluster.nodes[2], "CONT");
     waiting.iter_mut().for_each(|client| assert!(!client.recv().expect("a reply").is_error()));
 }
+
+/// The first write of each turn makes the reads behind it fail their validation.
+#[test]
+fn a_repeated_read_does_not_see_later_writes_of_its_pipeline() {
+    let (cluster, lone) = (Cluster::start_with(3, &DIRECTIVES), node(&[]));
+    let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
+    let [a, b] = [1, 2].map(|at| key_at(&cluster.nodes[at], "part"));
+    let script = format!("EVAL \"return redis.call('INCR', '{b}')\" 1 {a}");
+    for later in [format!("MSET {a} 0 {b} 0"), format!("DEL {a} {b}"), format!("INCR {b}"), script] {
+        let turn = [format!("INCR {a}"), format!("MGET {a} {b}"), format!("GET {b}"), later];
+        for _ in 0..20 {
+            assert_eq!(pipeline(&mut client, &turn), pipeline(&mut oracle, &turn), "{turn:?}");
+        }
+    }
+    assert!(info(&mut client, "shoal_reads_repeated") > 0);
+}

@@ -13,6 +13,7 @@ use crate::harness::eventually;
 /// A write of `first` that has run at the `primary`, but cannot reach a paused replica. `second` is another key of that node.
 struct Scene<'c> {
     primary: &'c Server,
+    other: &'c Server,
     /// A client of the other replica, which sees all that the primary has run.
     observer: Client,
     first: String,
@@ -43,7 +44,7 @@ fn check(waits: impl Fn(&mut Scene) -> bool) {
         let [first, second] = ["first", "second"].map(|name| key_at(primary, name));
         await_lease(other, &mut other.connect(), &first);
         let observer = Client::connect_resp(open_cluster_client_port(other), 2).unwrap();
-        let mut scene = Scene { primary, observer, first, second, clients: Vec::new() };
+        let mut scene = Scene { primary, other, observer, first, second, clients: Vec::new() };
         last_reply(&mut scene.observer, "READONLY");
         signal(paused, "STOP");
         let has_waited = waits(&mut scene);
@@ -79,7 +80,8 @@ fn a_transaction_that_has_read_a_write_keeps_its_keys_until_that_has_arrived() {
 fn watch_is_answered_only_when_its_version_can_be_read_everywhere() {
     check(|scene| {
         scene.begin(&scene.first.clone(), "");
-        scene.observer.send(&["WATCH", &scene.first]).unwrap();
-        scene.observer.recv_within(Duration::from_millis(300)).unwrap().is_none()
+        let mut watcher = scene.other.connect();
+        watcher.send(&["WATCH", &scene.first]).unwrap();
+        watcher.recv_within(Duration::from_millis(300)).unwrap().is_none()
     });
 }
