@@ -15,6 +15,9 @@ use std::sync::Arc;
 /// The edits behind the settings of a change, by their positions in it.
 pub(super) type Edits = BTreeMap<usize, Edit>;
 
+/// A value of a setting, and the edit that has led to it.
+type Step<'a> = (Option<&'a [u8]>, Option<&'a Edit>);
+
 impl Membership {
     /// Makes a `change` if this node leads. Edited users get what the `edits` make of their latest rules.
     pub(super) async fn propose_edited_here(
@@ -63,7 +66,7 @@ fn edited(acl: &Acl, map: &Metadata, proposed: &Settings, edits: &Edits) -> Sett
         let agreed = || Vec::from_iter(map.settings.get(setting).map(|value| (value.as_deref(), None)));
         steps.entry(setting).or_insert_with(agreed).push((value.as_deref(), edits.get(&at)));
     }
-    let merge = |(setting, steps): (&Setting, Vec<(Option<&[u8]>, Option<&Edit>)>)| {
+    let merge = |(setting, steps): (&Setting, Vec<Step>)| {
         if !is_pause(setting) {
             return (setting.clone(), replay(acl, &steps));
         }
