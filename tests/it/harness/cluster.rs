@@ -155,14 +155,15 @@ pub fn joined_by(start: impl Fn(&[&str]) -> Server, seed: Option<String>, direct
     node
 }
 
+/// The reply to CLUSTER PARTITIONS, which the previous release gives to CLUSTER SHARDS.
+pub fn partitions(client: &mut Client) -> std::io::Result<Value> {
+    let answer = client.line("CLUSTER PARTITIONS")?;
+    if answer.is_error() { client.line("CLUSTER SHARDS") } else { Ok(answer) }
+}
+
 /// For each range of slots, the nodes that hold it, the primary first, and the first slot; in order.
 pub fn slots(node: &Server) -> std::io::Result<Vec<(Vec<String>, i64)>> {
-    let mut client = Client::connect(node.resp_addr())?;
-    let mut answer = client.line("CLUSTER PARTITIONS")?;
-    // The previous release lacks that command.
-    if answer.is_error() {
-        answer = client.line("CLUSTER SHARDS")?;
-    }
+    let answer = partitions(&mut Client::connect(node.resp_addr())?)?;
     let field = |pairs: &Value, name: &[u8]| {
         let at = pairs.items().chunks(2).find(|pair| pair[0].text() == Some(name));
         at.map_or(Value::NullBulk, |pair| pair[1].clone())

@@ -20,7 +20,7 @@ use shoal_testkit::{Server, TempDir};
 
 use crate::cluster::joining::{link, stranger};
 use crate::harness::asking::says;
-use crate::harness::cluster::{SETTLES, signal};
+use crate::harness::cluster::{SETTLES, partitions, signal};
 use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{BINARY, eventually_within, text};
 use crate::security::tls::Authority;
@@ -158,7 +158,7 @@ impl Site {
             let mut client = log_in(place.addr, self.password)?;
             let size_of_data = client.line("DBSIZE").ok()?;
             (size_of_data.int().is_some() || size_of_data.to_string().contains("upstream")).then_some(())?;
-            let shards = client.line("CLUSTER PARTITIONS").ok()?;
+            let shards = partitions(&mut client).ok()?;
             let primaries = shards.items().iter().filter_map(|shard| shard.items().get(3)?.items().first());
             let primaries: std::collections::BTreeSet<_> =
                 primaries.map(|node| text(&node.items()[1])).collect();

@@ -82,12 +82,10 @@ mod long {
         assert_eq!(reply_after(Duration::ZERO, 1), ":7770001");
     }
 
-    /// The nodes drop the records of a gateway that is silent for a minute, and would then run the request anew. So after half that time,
-    /// a missing record proves nothing.
+    /// The nodes keep a gateway's records while its links are open, however long it is silent.
     #[test]
     fn a_request_does_not_run_again_after_a_long_pause() {
-        let reply = reply_after(Duration::from_secs(90), 1);
-        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+        assert_eq!(reply_after(Duration::from_secs(90), 1), ":7770001");
     }
 
     /// By now the partitions have forgotten its commit, and call it aborted.
