@@ -79,4 +79,23 @@ mod tests {
         drop(held);
         assert!(take("a.rdb").is_some() && take("b.rdb").is_none());
     }
+
+    #[test]
+    fn one_of_two_that_try_at_once_gets_the_lock() {
+        let (dir, barrier) = (shoal_testkit::TempDir::new().unwrap(), std::sync::Barrier::new(2));
+        let try_often = || {
+            let try_once = |round: usize| {
+                barrier.wait();
+                let held = lock(&dir.join(round.to_string())).unwrap();
+                barrier.wait();
+                held.is_some()
+            };
+            Vec::from_iter((0..200).map(try_once))
+        };
+        let (one, other) = std::thread::scope(|scope| {
+            let other = scope.spawn(try_often);
+            (try_often(), other.join().unwrap())
+        });
+        assert!(one.iter().zip(other).all(|(one, other)| *one != other));
+    }
 }

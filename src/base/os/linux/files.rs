@@ -6,7 +6,11 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// Two nodes that try to lock a name at the same moment see each other, and both step back, for a random time.
+const LOCK_ATTEMPTS: usize = 10;
 
 /// Locks a `name` in a `directory`, and returns the file that has the lock; `None` if somebody else has it.
 ///
@@ -15,12 +19,15 @@ pub fn lock_name(directory: &Path, name: &OsStr) -> io::Result<Option<File>> {
     let directory = File::open(directory)?;
     let offset = xxh3_64(name.as_encoded_bytes()) >> 2;
     // A directory can only have shared locks. Each node takes one and then looks for others, so two never both succeed.
-    control(&directory, libc::F_OFD_SETLK, libc::F_RDLCK, offset, 1)?;
-    if control(&directory, libc::F_OFD_GETLK, libc::F_WRLCK, offset, 1)? == libc::F_UNLCK {
-        return Ok(Some(directory));
+    for _ in 0..LOCK_ATTEMPTS {
+        control(&directory, libc::F_OFD_SETLK, libc::F_RDLCK, offset, 1)?;
+        if control(&directory, libc::F_OFD_GETLK, libc::F_WRLCK, offset, 1)? == libc::F_UNLCK {
+            return Ok(Some(directory));
+        }
+        // If this fails, the lock ends with the file's last descriptor.
+        let _ = unlock_name(&directory);
+        std::thread::sleep(Duration::from_micros(fastrand::u64(..1000)));
     }
-    // If this fails, the lock ends with the file's last descriptor.
-    let _ = unlock_name(&directory);
     Ok(None)
 }
 
