@@ -1,7 +1,8 @@
 //! A command on several keys, or on all, takes effect at one instant.
 
 use crate::commands::keyspace::info;
-use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::harness::asking::node_text;
+use crate::harness::cluster::{Cluster, holders, key_at, signal};
 use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
@@ -147,7 +148,12 @@ fn keys_that_nobody_changes_are_read_once_beside_writes_of_others() {
 #[test]
 fn other_keys_stay_usable_while_such_commands_wait_for_a_silent_node() {
     let cluster = Cluster::start_with(3, &DIRECTIVES);
-    let others = [0, 1].map(|at| key_at(&cluster.nodes[at], "other"));
+    // A write would wait for a replica at the silent node.
+    let ids = Vec::from_iter(cluster.nodes.iter().map(|node| node_text(node, "CLUSTER MYID")));
+    let others = [[0, 1], [1, 0]].map(|both| {
+        let is_there = |key: &String| holders(&cluster.nodes[0], key).iter().eq(both.map(|at| &ids[at]));
+        (0..1000).map(|nth| format!("other{nth}")).find(is_there).expect("the two share partitions")
+    });
     let names = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "part")));
     signal(&cluster.nodes[2], "STOP");
     let lines =
