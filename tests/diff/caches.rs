@@ -15,7 +15,7 @@ use shoal_testkit::resp::{Client, PATIENCE};
 use shoal_testkit::{Server, Value, stalls};
 
 use crate::blocks::{self, Block, Request, is_key};
-use crate::cluster::{SHARDED, exchange, shown, three_nodes, transcript, tune};
+use crate::cluster::{SHARDED, exchange, read_from, shown, three_nodes, transcript, tune};
 use crate::derived::{self, TAGS};
 use crate::grammar::{Allowed, Arg, Reply, Row, Type, row};
 use crate::judge::equivalent;
@@ -198,6 +198,7 @@ impl Servers {
 
     fn play(&self, sequence: &Sequence) -> io::Result<Option<Difference>> {
         let [single, three] = self.sides();
+        read_from(three[0], "local")?;
         let mut sides = [Side::new(single, sequence)?, Side::new(three, sequence)?];
         for block in &sequence.blocks {
             if let Some(found) = compare(&mut sides, block.node, &block.requests)? {
@@ -218,6 +219,7 @@ impl Servers {
         if let Some(found) = compare(&mut sides, 0, &contents)? {
             return Ok(Some(found));
         }
+        read_from(three[0], "primary")?;
         for node in 0..3 {
             sides[1].clients[node].line("READONLY")?;
             if let Some(found) = eventually(|| compare(&mut sides, node, &contents))? {

@@ -80,6 +80,12 @@ pub fn exchange(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Val
     requests.iter().map(|_| client.recv().map_err(unanswered)).collect()
 }
 
+/// Sets `read-from` for the cluster of `node`. READONLY is certain to reach a copy only without read leases.
+pub fn read_from(node: &Server, place: &str) -> io::Result<()> {
+    assert_eq!(node.connect().line(&format!("CONFIG SET read-from {place}"))?.to_string(), "+OK");
+    Ok(())
+}
+
 /// Starts a cluster, and waits until it has settled.
 pub fn three_nodes(binary: &Path) -> io::Result<Vec<Server>> {
     let mut nodes: Vec<Server> = Vec::new();
@@ -143,6 +149,7 @@ impl Servers {
     /// Sends `blocks` to all servers after emptying them. After a difference that the single node shares, the reference
     /// may hold other data, so only the single node is compared with.
     pub fn play(&self, resp: u8, blocks: &[Block]) -> io::Result<Option<Difference>> {
+        read_from(&self.nodes[0], "local")?;
         let mut clients = Vec::new();
         for node in &self.nodes {
             let connect = |server: &Server| Client::connect_resp(server.resp_addr(), resp);
@@ -172,6 +179,7 @@ impl Servers {
         // A copy chooses its own encodings, and may not know when a consumer was last seen.
         requests
             .retain(|request| request.words[0] != b"OBJECT" && !request.words.contains(&b"FULL".to_vec()));
+        read_from(&self.nodes[0], "primary")?;
         for clients in &mut clients {
             clients[2].line("READONLY")?;
             // A copy may lag for a moment on a busy machine.

@@ -159,6 +159,8 @@ fn a_large_set_is_copied_while_it_changes() {
         moved += 1;
         cluster.is_spread(2)
     });
+    // Under read leases, READONLY may leave a read to the primary.
+    assert_eq!(text(&call_line(&mut client, "CONFIG SET read-from primary")), "OK");
     for node in &cluster.nodes {
         let mut reader = node.connect();
         reader.line("READONLY").unwrap();

@@ -85,3 +85,15 @@ fn watch_is_answered_only_when_its_version_can_be_read_everywhere() {
         watcher.recv_within(Duration::from_millis(300)).unwrap().is_none()
     });
 }
+
+/// The observer, at `cluster-client-port`, sees the write already.
+#[test]
+fn readonly_at_the_usual_port_shows_no_unacknowledged_write() {
+    check(|scene| {
+        scene.begin(&scene.first.clone(), "");
+        let mut reader = scene.other.connect();
+        last_reply(&mut reader, "READONLY");
+        reader.send(&["EXISTS", &scene.first]).unwrap();
+        reader.recv_within(Duration::from_millis(300)).unwrap().is_none()
+    });
+}

@@ -134,7 +134,7 @@ fn a_request_is_not_refused_for_the_memory_of_its_own_result() {
 
 #[test]
 fn a_transaction_that_changes_a_value_moves_the_changed_one() {
-    let cluster = Cluster::start_with(2, &ARGS);
+    let cluster = Cluster::start_with(2, &[&ARGS[..], &["--read-from", "primary"]].concat());
     let mut client = cluster.nodes[0].connect();
     let from = key_at(&cluster.nodes[1], "from");
     for to in cluster.nodes.iter().map(|node| key_at(node, "to")) {
