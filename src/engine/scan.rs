@@ -77,7 +77,7 @@ fn other_mark(moves: u64, kind: u64, version: u64) -> u64 {
 
 /// See [`hasher::private_order`]. The cursors of a lone node need no mark, and stay as short as those of Redis.
 fn private_order(state: &State) -> Option<u64> {
-    hasher::private_order().filter(|_| state.cluster.is_on())
+    state.cluster.is_on().then(hasher::private_order)?
 }
 
 /// Continues the scan of one table at a client's `cursor`, and returns the next one. `scan` takes and returns positions.

@@ -30,7 +30,7 @@ pub(super) fn is_for_share(state: &State, client: &Client, row: &Row, args: Args
         && (command.spread != Spread::Cursor || scans_share(state, client, &args[1]))
 }
 
-/// Clients are no longer shown such a node, although it still has its partitions.
+/// A primary that is out of contact is left out of the map that clients see, although it still has its partitions.
 fn has_lost_primary(state: &State) -> bool {
     state.cluster.lost().iter().any(|node| state.cluster.local_map().serves(*node))
 }

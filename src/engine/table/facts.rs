@@ -87,7 +87,7 @@ pub(crate) enum Fact {
     WhileSubscribed,
     /// Unblocks another client.
     Unblocks,
-    /// An operator needs it to end a cluster's pause, which no restart does. So that pause does not hold it.
+    /// An operator or its client needs it to end a cluster's pause, which no restart does. So that pause does not hold it.
     PassesPause,
     /// Does not use up CLIENT CACHING.
     KeepsCaching,

@@ -1,13 +1,11 @@
 //! A command on several keys, or on all, takes effect at one instant.
 
 use crate::commands::keyspace::info;
-use crate::harness::asking::node_text;
+use crate::harness::asking::{node_text, reply_to};
 use crate::harness::cluster::{Cluster, holders, key_at, signal};
 use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
-use shoal_testkit::Value;
-use shoal_testkit::resp::Client;
 use shoal_testkit::server::Server;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,10 +17,6 @@ const ROUNDS: usize = 300;
 /// The names of all keys, each followed by `suffix`.
 fn keys(suffix: &str) -> String {
     Vec::from_iter((0..KEYS).map(|nth| format!("part{nth}{suffix}"))).join(" ")
-}
-
-fn ask(client: &mut Client, line: &str) -> Value {
-    client.line(line).expect("a reply")
 }
 
 /// Calls `check` many times, while a client of each of the `writers` keeps sending the lines that `write` makes of a number.
@@ -39,7 +33,7 @@ fn beside(writers: &[&Server], write: impl Fn(usize) -> String + Sync, mut check
             let (mut client, numbers) = (writer.connect(), (first..).step_by(writers.len()));
             scope.spawn(move || {
                 for number in numbers.take_while(|_| !is_done.load(Ordering::Relaxed)) {
-                    let reply = ask(&mut client, &write(number));
+                    let reply = reply_to(&mut client, &write(number));
                     assert!(!reply.is_error(), "{reply}");
                 }
             });
@@ -53,9 +47,9 @@ fn beside(writers: &[&Server], write: impl Fn(usize) -> String + Sync, mut check
 fn assert_one_value(writers: &[&Server], reader: &Server) {
     let (mut client, mut memcached) = (reader.connect(), reader.connect_memcached());
     let mset = |number| format!("MSET {}", keys(&format!(" {number}")));
-    ask(&mut client, &mset(0));
+    reply_to(&mut client, &mset(0));
     beside(writers, mset, || {
-        let values = ask(&mut client, &format!("MGET {}", keys("")));
+        let values = reply_to(&mut client, &format!("MGET {}", keys("")));
         assert!(
             values.items().len() == KEYS && values.items().iter().all(|it| *it == values.items()[0]),
             "{values}"
@@ -93,7 +87,7 @@ fn keys_come_and_go_together() {
     let mut lines = [format!("EXISTS {}", keys("")), "DBSIZE".into(), "KEYS *".into()].into_iter().cycle();
     beside(&[&cluster.nodes[0], &cluster.nodes[1]], write, || {
         let line = lines.next().expect("they repeat");
-        let reply = ask(&mut client, &line);
+        let reply = reply_to(&mut client, &line);
         let count = reply.int().map_or(reply.items().len(), |count| count as usize);
         assert!(!reply.is_error() && [0, KEYS].contains(&count), "{line}: {reply}");
     });
@@ -109,8 +103,8 @@ fn several_workers_list_a_key_once_while_it_is_renamed() {
         |number| format!("RENAME job{number} job{}", number + 1),
         || {
             clients.rotate_left(1);
-            assert_eq!(ask(&mut clients[0], "KEYS job*").items().len(), 1);
-            assert_eq!(ask(&mut clients[0], "DBSIZE").int(), Some(2001));
+            assert_eq!(reply_to(&mut clients[0], "KEYS job*").items().len(), 1);
+            assert_eq!(reply_to(&mut clients[0], "DBSIZE").int(), Some(2001));
         },
     );
 }
@@ -119,12 +113,12 @@ fn several_workers_list_a_key_once_while_it_is_renamed() {
 fn an_mset_that_one_node_has_no_memory_for_stores_nothing() {
     let cluster = Cluster::start_with(3, &DIRECTIVES);
     let names = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "setting")));
-    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 1").to_string(), "+OK");
+    assert_eq!(reply_to(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 1").to_string(), "+OK");
     for node in &cluster.nodes {
         let mut client = node.connect();
-        let reply = ask(&mut client, &format!("MSET {} 1", names.join(" 1 ")));
+        let reply = reply_to(&mut client, &format!("MSET {} 1", names.join(" 1 ")));
         assert!(reply.to_string().starts_with("-OOM"), "{reply}");
-        assert_eq!(ask(&mut client, &format!("EXISTS {}", names.join(" "))).int(), Some(0));
+        assert_eq!(reply_to(&mut client, &format!("EXISTS {}", names.join(" "))).int(), Some(0));
     }
 }
 
@@ -132,15 +126,19 @@ fn an_mset_that_one_node_has_no_memory_for_stores_nothing() {
 fn keys_that_nobody_changes_are_read_once_beside_writes_of_others() {
     let cluster = Cluster::start_with(3, &DIRECTIVES);
     let mut client = cluster.nodes[0].connect();
-    ask(&mut client, &format!("MSET {}", keys(" 1")));
+    reply_to(&mut client, &format!("MSET {}", keys(" 1")));
     let mget = format!("MGET {}", keys(""));
     eventually("the MSET is long past", || {
         let before = info(&mut client, "shoal_reads_repeated");
-        ask(&mut client, &mget);
+        reply_to(&mut client, &mget);
         info(&mut client, "shoal_reads_repeated") == before
     });
     let before = info(&mut client, "shoal_reads_repeated");
-    beside(&[&cluster.nodes[1]], |number| format!("SET other{number} 1"), || _ = ask(&mut client, &mget));
+    beside(
+        &[&cluster.nodes[1]],
+        |number| format!("SET other{number} 1"),
+        || _ = reply_to(&mut client, &mget),
+    );
     // A read that the machine has held up for long may find its keys' partitions changed many times.
     assert!(info(&mut client, "shoal_reads_repeated") - before < ROUNDS as u64 / 10);
 }
@@ -166,7 +164,7 @@ fn other_keys_stay_usable_while_such_commands_wait_for_a_silent_node() {
     });
     let mut client = cluster.nodes[1].connect();
     for key in &others {
-        assert_eq!(ask(&mut client, &format!("SET {key} 1")).to_string(), "+OK");
+        assert_eq!(reply_to(&mut client, &format!("SET {key} 1")).to_string(), "+OK");
     }
     for client in &mut waiting {
         assert_eq!(client.recv_within(Duration::from_millis(1)).expect("it is connected"), None);

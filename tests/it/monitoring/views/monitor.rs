@@ -7,6 +7,7 @@ use shoal_testkit::resp::Client;
 
 use super::PATIENT;
 use crate::cluster::gateways::gateway;
+use crate::commands::keyspace::info;
 use crate::harness::asking::{ask_node, node_text, reply_text, says};
 use crate::harness::cluster::{Cluster, SETTLES, key_at, member_with, signal};
 use crate::harness::{eventually, text};
@@ -84,11 +85,7 @@ fn a_monitor_that_does_not_read_is_closed() {
     });
     while monitor.recv().is_ok() {}
     assert!(monitor.closes());
-    let is_freed = |node| {
-        let info = node_text(node, "INFO memory");
-        let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse::<usize>().ok());
-        used.expect("a figure") < 24 << 20
-    };
+    let is_freed = |node: &Server| info(&mut node.connect(), "used_memory") < 24 << 20;
     eventually("no lines are kept", || cluster.nodes.iter().all(is_freed));
 }
 

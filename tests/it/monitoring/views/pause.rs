@@ -7,14 +7,14 @@ use shoal_testkit::resp::Client;
 
 use super::PATIENT;
 use crate::cluster::gateways::gateway;
-use crate::harness::asking::{ask_node, node_text, says};
+use crate::commands::keyspace::info;
+use crate::harness::asking::{ask_node, says};
 use crate::harness::cluster::{Cluster, SETTLES, key_at, member_with, signal};
 use crate::harness::eventually;
 
 /// A number in INFO.
 fn figure(node: &Server, name: &str) -> u64 {
-    let info = node_text(node, "INFO everything");
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a figure")
+    info(&mut node.connect(), name)
 }
 
 /// Sends the `lines`, and returns the connection once `node` holds the last of them itself.
@@ -46,7 +46,7 @@ fn a_pause_at_any_node_holds_the_writes_of_all_until_it_is_ended_at_another() {
     let all = [&cluster.nodes[0], &cluster.nodes[1], &gateway];
     for (round, node) in all.iter().enumerate() {
         assert_eq!(ask_node(node, "CLIENT PAUSE 600000 WRITE"), "+OK");
-        // A shorter pause ends no longer one.
+        // A short pause does not end a long one.
         assert_eq!(ask_node(all[(round + 1) % 3], "CLIENT PAUSE 0 WRITE"), "+OK");
         let mut writers = Vec::from(all.map(held_write));
         let mut items = all.map(|node| {
