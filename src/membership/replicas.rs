@@ -203,12 +203,7 @@ impl Membership {
             tracing::debug!("node {} does not say what it has: {error}", self.map().name(node));
         }
         let told = told.ok();
-        let refuses =
-            told.is_none() && self.map().members.get(&node).is_some_and(|member| self.links.refuses(member));
         let take_over = self.with_reconciler(move |reconciler, state| {
-            if refuses {
-                reconciler.note_refusal(state, node);
-            }
             if let Some(told) = &told {
                 follower::take_over(state, node, &questions, told);
             }

@@ -44,18 +44,37 @@ fn a_witness_keeps_writes_for_a_silent_replica() {
     crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, Some(2), |_, _| {}));
 }
 
-/// The primary returns without its memory, so only the third node has the write. It refuses connections as a dead one would.
+/// Restarts the primary, so that only the third node has the write. Returns that node once the replica has been promoted.
+fn promote_beside_empty_primary(w: &mut World, cast: Cast) -> usize {
+    node::restart(w, cast.primary);
+    for _ in 0..10_000 {
+        if w.group.last().primary(cast.partition) == Some(w.nodes[cast.heir].id) {
+            return 3 - cast.heir - cast.primary;
+        }
+        w.run_ms(1);
+    }
+    panic!("the replica is not promoted");
+}
+
+/// Behind a firewall, a node refuses connections as a dead one would.
 #[test]
 fn a_hint_holder_behind_a_firewall_is_waited_for_while_it_is_up() {
     let reject_third = |w: &mut World, cast: Cast| {
-        node::restart(w, cast.primary);
-        for _ in 0..10_000 {
-            if w.group.last().primary(cast.partition) == Some(w.nodes[cast.heir].id) {
-                return network::reject(w, cast.heir, 3 - cast.heir - cast.primary, 150 * MS);
-            }
-            w.run_ms(1);
+        let third = promote_beside_empty_primary(w, cast);
+        network::reject(w, cast.heir, third, 150 * MS);
+    };
+    crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None, reject_third));
+}
+
+#[test]
+fn a_hint_holder_behind_a_firewall_is_waited_for_when_it_is_down() {
+    let reject_third = |w: &mut World, cast: Cast| {
+        let third = promote_beside_empty_primary(w, cast);
+        for other in [cast.heir, cast.primary] {
+            network::reject(w, other, third, 5000 * MS);
         }
-        panic!("the replica is not promoted");
+        w.run_ms(4000);
+        assert!(!w.group.last().is_up(w.nodes[third].id), "the hint holder is not marked down");
     };
     crate::seeds(10).for_each(|seed| lose_primary_of_silent_replica(seed, None, reject_third));
 }

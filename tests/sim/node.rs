@@ -644,11 +644,7 @@ fn ask_positions(w: &mut World, at: usize, id: NodeId, questions: Vec<Question>)
         let brief: Option<Vec<_>> =
             told.as_ref().map(|told| told.iter().map(|one| (one.last, ids(one), one.recall)).collect());
         w.note(|| format!("n{at} hears from n{} of positions {questions:?}: {brief:?}", id - 1));
-        let refuses = told.is_none() && network::refuses(w, at, consensus::place(id));
         let node = &mut w.nodes[at];
-        if refuses {
-            node.copies.note_refusal(&node.state, id);
-        }
         follower::take_over(&node.state, id, &questions, told.as_deref().unwrap_or_default());
         let now_ns = node.state.cluster.now_ns();
         let actions = node.copies.told_positions(&node.state, id, &questions, told.as_deref(), now_ns);

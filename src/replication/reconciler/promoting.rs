@@ -30,8 +30,6 @@ pub(super) struct Promotion {
     hint_holders: VecSet<NodeId>,
     /// The nodes asked so far, and their answers; `None` while an answer is outstanding.
     answers: VecMap<NodeId, Option<Answer>>,
-    /// Hint holders that are down and refuse connections: their processes have ended, or a firewall is in between.
-    pub(super) refusing: VecSet<NodeId>,
     /// Hint holders that [are gone](hint_holders::is_gone).
     pub(super) gone: VecSet<NodeId>,
     /// How long the other hint holders are waited for: as long as the leader would wait for a node's copies.
@@ -56,7 +54,6 @@ impl Promotion {
             since_ns,
             hint_holders,
             answers: VecMap::new(),
-            refusing: VecSet::new(),
             gone: VecSet::new(),
             patience_ns: CUT_OFF_TIMEOUT_NS,
             relying: None,
@@ -64,21 +61,15 @@ impl Promotion {
     }
 
     /// Whether the promotion must wait, because hint holders that have yet to answer may be the only ones with a
-    /// confirmed entry.
+    /// confirmed entry. That includes one whose address refuses connections, as it may run behind a firewall.
     pub(super) fn awaits_hint_holders(&self, me: NodeId, now_ns: u64) -> bool {
         let recall = |node: &NodeId| self.answers.get(node).copied().flatten().map(|answer| answer.recall);
         let unheard =
             self.hint_holders.iter().copied().filter(|node| *node != me && recall(node) != Some(Recall::All));
         let unheard: VecSet<NodeId> = unheard.collect();
         let can_answer = |node: &NodeId| recall(node) != Some(Recall::Lost) && !self.gone.contains(node);
-        let may_answer: VecSet<NodeId> = unheard.iter().copied().filter(can_answer).collect();
-        // A hint holder that refuses connections has probably ended, but may just be cut off by the network. It is
-        // waited for if the hint holders that can still answer could be the only ones with an entry. It is not if an
-        // entry could be missed only because other hint holders are lost too.
-        let may_be_split = hint_holders::may_lack(&self.hint_holders, &may_answer);
-        let is_awaited = |node: &NodeId| may_be_split || !self.refusing.contains(node);
         now_ns - self.since_ns < self.patience_ns
-            && may_answer.iter().any(is_awaited)
+            && unheard.iter().any(can_answer)
             && hint_holders::may_lack(&self.hint_holders, &unheard)
     }
 
@@ -124,17 +115,6 @@ impl Reconciler {
             .iter()
             .copied()
             .filter(move |node| self.reported.contains(&(number, assignment.period(), *node)))
-    }
-
-    /// Records that `node`, which did not answer, refuses connections. That counts only once it is down: until then, only a firewall may
-    /// be between these two nodes.
-    pub fn note_refusal(&mut self, state: &State, node: NodeId) {
-        if state.cluster.map().is_up(node) {
-            return;
-        }
-        for promotion in self.promoting.values_mut() {
-            promotion.refusing.insert(node);
-        }
     }
 
     /// Takes a replica's answer about the partitions it was asked about; `None` if it did not answer. Entries

@@ -385,22 +385,20 @@ fn losing_a_partition_leaves_the_others_served() {
 #[test]
 fn hint_holders_that_may_run_are_waited_for() {
     let hint_holders = VecSet::from([1, 2, 3]);
-    let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, hint_holders);
+    let promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, hint_holders);
     assert!(
         promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1)
             && !promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS)
     );
-    promotion.refusing.extend([1, 3]);
-    assert!(promotion.awaits_hint_holders(2, CUT_OFF_TIMEOUT_NS - 1), "a firewall may reject both");
 }
 
-/// If one hint holder has been replaced and another dies, waiting for them would only stop the partitions for 30 s.
+/// Hint holders whose processes have certainly ended have nothing left to tell.
 #[test]
 fn hint_holders_that_can_never_answer_are_not_waited_for() {
     let mut promotion = Promotion::new(2, EntryId { epoch: 1, sequence: 0 }, 0, VecSet::from([1, 2, 3]));
     promotion.gone.insert(3);
     assert!(promotion.awaits_hint_holders(2, 0), "the first may only be cut off");
-    promotion.refusing.insert(1);
+    promotion.gone.insert(1);
     assert!(!promotion.awaits_hint_holders(2, 0));
 }
 
