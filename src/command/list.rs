@@ -8,13 +8,15 @@ use crate::engine::encoding::list_limits;
 use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::reply;
-use crate::engine::run::blocking::one_of_several;
+use crate::engine::run::blocking::{one_of_several, promises};
 use crate::engine::table::command::{Command, Cx, Flags, Group, Spread, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
 use crate::state::State;
+use crate::state::keyspace::partition::Portion;
 use crate::state::replication::exported::Audience;
+use crate::store::entry::Entry;
 use crate::store::partial::Part;
 use crate::store::types::index_range;
 use crate::store::types::list::{End, List, ListLimits};
@@ -27,6 +29,10 @@ const POP: Flags = flags([flag::WRITE, flag::FAST]);
 const GROW: Flags = flags([flag::WRITE, flag::DENYOOM]);
 const REMOVE: Flags = flag::WRITE;
 
+const PUSHES_FIRST: Inspect =
+    Inspect::sparing(|state, _, list, portion| spares(state, list, portion, End::Back));
+const PUSHES_LAST: Inspect =
+    Inspect::sparing(|state, _, list, portion| spares(state, list, portion, End::Front));
 const MOVES: Inspect = Inspect::using(|args, at| part_moved(end(&args[3]).ok(), at));
 const MOVES_LAST: Inspect = Inspect::using(|_, at| part_moved(Some(End::Back), at));
 const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 1));
@@ -77,7 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         "Returns the index of matching elements in a list.",
     ),
-    command("lpush", -3, Group::List, lpush).edits(Edit::Push(End::Front))
+    command("lpush", -3, Group::List, lpush).edits(Edit::Push(End::Front)).inspect(&PUSHES_FIRST)
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -137,7 +143,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "source destination",
             "Returns the last element of a list after removing and pushing it to another list. Deletes the list if the last element was popped.",
         ),
-    command("rpush", -3, Group::List, rpush).edits(Edit::Push(End::Back))
+    command("rpush", -3, Group::List, rpush).edits(Edit::Push(End::Back)).inspect(&PUSHES_LAST)
         .flags(PUSH)
         .keys(spec::INSERT)
         .complexity("O(N)")
@@ -231,11 +237,19 @@ fn push(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
     let (key, limits) = (&args[1], list_limits(cx.state));
     check(cx.state, args.from(2))?;
     let list = cx.keys.create_as::<List>(key)?;
+    let before = list.len();
     list.push(end, args.from(2), limits);
-    let len = list.len();
+    let len = list.len() - promises::count_elements(cx, key).min(before);
     pushed(cx, key, end);
     cx.out.int(len as i64);
     Ok(())
+}
+
+/// Whether a push to `list` may overtake a pop at the `other` end. If that removes the key, its TTL, tags and lock end too.
+fn spares(state: &State, list: Option<&Entry>, portion: Portion, other: End) -> bool {
+    portion == Portion::Element(other)
+        && list.is_none_or(|list| list.expires_at().is_none() && !list.is_attached())
+        && !state.notifies(notify::LIST)
 }
 
 fn push_to_present(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {

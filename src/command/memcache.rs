@@ -31,6 +31,7 @@ use crate::engine::keys::{Keys, Located, Routed};
 use crate::engine::place::{is_late, is_misrouted};
 use crate::engine::place::{leased, locked, waves};
 use crate::engine::record::memcached_errors;
+use crate::engine::run::blocking::behind;
 use crate::engine::settle;
 use crate::engine::table::needs::located;
 use crate::state::keyspace::{Held, Keyspace};
@@ -349,6 +350,12 @@ fn obstacle(
     }
     if partition.is_misfiled() {
         return Some(locked::await_refiling(held));
+    }
+    if access != Access::Read
+        && partition.promises.may_exist()
+        && let Some(ticket) = behind::of_item(partition, context.client.db, key)
+    {
+        return Some(Flow::Wait(ticket));
     }
     partition.ledger()?;
     let mode = if access == Access::Read { Mode::Read } else { Mode::Write };

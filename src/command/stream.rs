@@ -14,9 +14,14 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::parse::{self, is, operand};
 use crate::engine::table::command::{Command, Cx, Flags, Group, command, flag, flags};
 use crate::engine::table::facts::{Edit, ForFollowers};
+use crate::engine::table::inspect::Inspect;
 use crate::engine::table::spec;
+use crate::state::State;
+use crate::state::keyspace::partition::Portion;
+use crate::store::entry::{self, ValueRef};
 use crate::store::extra::Extra;
 use crate::store::types::stream::{Entry, Keep, Producers, References, Stream, StreamId, StreamLimits};
+use crate::store::value::Object;
 use crate::text::number;
 use shoal_protocol::resp::{Args, Output};
 use smallvec::SmallVec;
@@ -24,9 +29,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const WRITE: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 
+const ADDS: Inspect = Inspect::sparing(spares);
+
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Recorded)
+    command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Recorded).inspect(&ADDS)
         .flags(WRITE.or(flag::SIGNAL))
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
@@ -262,7 +269,7 @@ struct TrimArgs<'a> {
     at: usize,
 }
 
-fn trim_args<'a>(cx: &Cx, args: Args<'a>, is_add: bool) -> Result<TrimArgs<'a>, CmdError> {
+fn trim_args<'a>(state: &State, args: Args<'a>, is_add: bool) -> Result<TrimArgs<'a>, CmdError> {
     let (mut keep, mut approximate, mut limit, mut no_make, mut id) = (None, false, None, false, None);
     let (mut policy, mut sent) = (None, None);
     let mut at = 2;
@@ -322,14 +329,8 @@ fn trim_args<'a>(cx: &Cx, args: Args<'a>, is_add: bool) -> Result<TrimArgs<'a>, 
     if limit.is_some() && !approximate {
         return Err(CmdError::new("ERR syntax error, LIMIT cannot be used without the special ~ option"));
     }
-    // The source of an import sends the id that it has chosen.
-    if sent.is_some() && !matches!(id, None | Some(NewId::Auto)) && !cx.keys.is_importing() {
-        return Err(CmdError::new(
-            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
-        ));
-    }
     // Without LIMIT, an approximate trim has a default limit, so that it does not take long.
-    let usual = match limits(cx).max_entries as u64 {
+    let usual = match state.config.size(id::STREAM_NODE_MAX_ENTRIES) as u64 {
         0 => 10_000,
         entries => entries.saturating_mul(100).min(1_000_000),
     };
@@ -375,7 +376,14 @@ impl NewId {
 /// threshold [LIMIT count]] <* | id> field value [field value ...]
 fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let key = &args[1];
-    let options = trim_args(cx, args, true)?;
+    let options = trim_args(cx.state, args, true)?;
+    // The source of an import sends the id that it has chosen.
+    if options.message.is_some() && !matches!(options.id, None | Some(NewId::Auto)) && !cx.keys.is_importing()
+    {
+        return Err(CmdError::new(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
     let pairs = args.from((options.at + 1).min(args.len()));
     let Some(id) = options.id.filter(|_| !pairs.is_empty() && pairs.len().is_multiple_of(2)) else {
         return Err(error::wrong_arity("xadd"));
@@ -443,6 +451,20 @@ fn xadd(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     Ok(())
 }
 
+/// Whether an XADD trims none of the entries that a blocked client is going to read.
+fn spares(state: &State, args: Args, found: Option<&entry::Entry>, portion: Portion) -> bool {
+    let Portion::Entries { first, before } = portion else { return false };
+    let added = match found.map(entry::Entry::value) {
+        Some(ValueRef::Object(Object::Stream(stream))) => stream.entries_added,
+        _ => 0,
+    };
+    match trim_args(state, args, true).ok().and_then(|options| options.trim).map(|trim| trim.keep) {
+        Some(Keep::Newest(most)) => added.saturating_sub(before) < most,
+        Some(Keep::From(least)) => least <= first,
+        None => true,
+    }
+}
+
 /// The entry of a message that has been sent before and is still remembered.
 fn sent_before(cx: &mut Cx, key: &[u8], producer: &[u8], name: &[u8]) -> Result<Option<StreamId>, CmdError> {
     let now_ms = cx.keys.now_ms as u64;
@@ -494,7 +516,7 @@ fn xcfgset(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
 fn xtrim(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let key = &args[1];
-    let trim = trim_args(cx, args, false)?.trim.ok_or(error::SYNTAX)?;
+    let trim = trim_args(cx.state, args, false)?.trim.ok_or(error::SYNTAX)?;
     let stream = cx.keys.update_as::<Stream>(key)?;
     let (gone, ids) = stream.map(|stream| trim.run(stream)).unwrap_or_default();
     if gone > 0 {

@@ -46,7 +46,7 @@ use crate::state::State;
 use crate::state::keyspace::access::Recorder;
 use crate::state::keyspace::expiry::Expiry;
 use crate::state::keyspace::lazyfree::Garbage;
-use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet, partition_of};
+use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys, partition_of};
 use crate::state::keyspace::{Guard, Held};
 use crate::state::pubsub::tracking::{Author, NOBODY};
 use crate::state::replication::Waits;
@@ -174,7 +174,7 @@ enum Sight {
 #[derive(Default)]
 struct Rare {
     /// Keys that blocked clients wait for and that are now ready.
-    ready: Vec<DbKey>,
+    ready: ReadyKeys,
     /// For a command on whole partitions from another node: the partitions it covers.
     cover: Option<PartitionSet>,
     /// Whether this node does not serve one of these.
@@ -216,14 +216,6 @@ impl Rare {
     #[cold]
     fn note_compressed(own: &mut Option<Box<Rare>>, partition: u8, db: usize, key: &[u8]) {
         own.get_or_insert_default().compressed.push((partition, db, hash(key)));
-    }
-
-    /// Adds to `waits`, and returns the keys that are ready for blocked clients, if any. Also drops the values that
-    /// were too large to drop under the locks.
-    #[inline(never)]
-    fn end(self: Box<Self>, waits: &mut Waits) -> Option<Vec<DbKey>> {
-        waits.append(self.waits);
-        Some(self.ready).filter(|ready| !ready.is_empty())
     }
 }
 
@@ -359,7 +351,7 @@ impl<'a> Keys<'a> {
             }
         });
         if !ready.is_empty() {
-            self.rare().ready.append(&mut ready);
+            self.rare().ready.keys.append(&mut ready);
         }
     }
 
@@ -367,24 +359,45 @@ impl<'a> Keys<'a> {
     /// what the answer has to wait for.
     #[inline(always)]
     #[must_use]
-    pub(crate) fn leave(&mut self, waits: &mut Waits) -> Vec<DbKey> {
+    pub(crate) fn leave(&mut self, waits: &mut Waits) -> ReadyKeys {
         self.unlock(waits).unwrap_or_default()
     }
 
     /// [`Keys::leave`]; `None` if no key is ready.
     #[inline(always)]
     #[must_use]
-    pub(crate) fn unlock(&mut self, waits: &mut Waits) -> Option<Vec<DbKey>> {
+    pub(crate) fn unlock(&mut self, waits: &mut Waits) -> Option<ReadyKeys> {
         if self.state.writes_effects() {
             self.commit(waits);
         }
         self.stats.changes.add(self.dirty);
         self.count_memory();
+        if self.rare.is_some() {
+            return self.unlock_rare(waits);
+        }
         // Mostly there is one partition, and popping it is cheaper than clearing the list.
         if self.held.pop().is_some() && !self.held.is_empty() {
             self.held.clear();
         }
-        self.rare.take()?.end(waits)
+        None
+    }
+
+    /// Also keeps other requests off the keys that are ready, and drops the values that were too large to drop under the locks.
+    #[inline(never)]
+    fn unlock_rare(&mut self, waits: &mut Waits) -> Option<ReadyKeys> {
+        let mut rare = self.rare.take()?;
+        waits.append(std::mem::take(&mut rare.waits));
+        let mut ready = Some(std::mem::take(&mut rare.ready)).filter(|ready| !ready.keys.is_empty());
+        if let Some(ready) = &mut ready {
+            let hold = ready.hold();
+            for (db, key) in &ready.keys {
+                if let Some(at) = self.index_of(self.state.keyspace.partition_of(*db, key)) {
+                    self.held[at].1.promises.add(*db, key, hold.clone(), None);
+                }
+            }
+        }
+        self.held.clear();
+        ready
     }
 
     /// Whether this owns no heap memory after [`Keys::unlock`], so that it need not be dropped. That is the usual case.
@@ -634,7 +647,7 @@ impl<'a> Keys<'a> {
     /// drop.
     fn finish_expiry(&mut self, expiry: Expiry) {
         if !expiry.ready.is_empty() {
-            self.rare().ready.extend(expiry.ready);
+            self.rare().ready.keys.extend(expiry.ready);
         }
         self.bury(expiry.dead);
     }

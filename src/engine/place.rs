@@ -35,6 +35,7 @@ pub(crate) use whole::{await_transactions, changes_at_once};
 use super::client::Client;
 use super::context::{Flow, RequestContext};
 use super::record;
+use super::run::blocking::behind;
 use super::table::Row;
 use super::table::command::{Command, Group, Merge, Spread, flag};
 use super::table::facts::Fact;
@@ -67,7 +68,14 @@ pub(crate) fn forward(
     args: Args,
     held: &Held<'_>,
 ) -> Option<Flow> {
-    if context.state.cluster.is_on() { forward_in_turn(context, row, args, held) } else { None }
+    if context.state.cluster.is_on() {
+        return forward_in_turn(context, row, args, held);
+    }
+    // Another worker may be about to serve blocked clients. Nobody pops a string, so those commands are spared the look.
+    if row.command.group == Group::String || !behind::may_wait(held) {
+        return None;
+    }
+    behind::of_command(context.state, context.client, row.command, args, held).map(Flow::Wait)
 }
 
 /// [`forward`] in a cluster. Decides when the request may run, given the earlier ones of its pipeline, and then where.

@@ -22,7 +22,7 @@ mod waits;
 mod wire;
 
 pub(crate) use ledger::Ledger;
-pub(crate) use ledger::{Claim, Clash, Decision, DeferredKeys, Prepared, Stage, Terms};
+pub(crate) use ledger::{Claim, Clash, Decision, Prepared, Stage, Terms};
 pub(crate) use locks::Locks;
 pub(crate) use locks::{KeyLocks, Mode, Use, fingerprint};
 pub use messages::{Answer, Ask, Seen, Values};

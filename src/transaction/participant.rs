@@ -30,12 +30,12 @@ pub(crate) use overdue::keep;
 use super::{Net, delegate, within};
 use crate::process::until_due_at;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::{DbKey, Partition, PartitionSet};
+use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys};
 use crate::state::pubsub::census::{Census, Query};
 use crate::state::regions::RegionRequest;
 use crate::state::replication::{Haste, Waits};
 use crate::state::transaction::regions::Usage;
-use crate::state::transaction::{Answer, Ask, DeferredKeys};
+use crate::state::transaction::{Answer, Ask};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Output;
 use std::future::poll_fn;
@@ -168,9 +168,7 @@ pub(super) struct Response<'n> {
     /// What the answer has to wait for.
     pub(super) waits: Waits,
     /// Keys whose blocked clients must be served.
-    pub(super) ready: Vec<DbKey>,
-    /// What keeps new transactions off those keys until then.
-    deferred: Vec<DeferredKeys>,
+    pub(super) ready: ReadyKeys,
     /// Whether a client's reply waits for this commit, so that it must not be delayed for batching.
     is_awaited: bool,
     /// Whether the answer waits until the disk has what is [replicated](Response::replicate), whatever `appendfsync` says.
@@ -184,8 +182,7 @@ impl<'n> Response<'n> {
         Response {
             net,
             waits: Waits::default(),
-            ready: Vec::new(),
-            deferred: Vec::new(),
+            ready: ReadyKeys::default(),
             is_awaited: false,
             syncs: true,
             lease_epoch,
@@ -198,9 +195,7 @@ impl<'n> Response<'n> {
 
     /// Notes that keys of `partition` may have become free.
     pub(super) fn note_release(&mut self, partition: &mut Partition) {
-        if partition.ledger().is_some() {
-            partition.ledger_mut().deferred.take(&mut self.ready, &mut self.deferred);
-        }
+        partition.release_deferred(&mut self.ready);
     }
 
     /// Sends an entry, to which `write` adds its effects, and makes the answer wait until the replicas have it.
@@ -250,7 +245,6 @@ impl<'n> Response<'n> {
     /// Serves the blocked clients.
     pub(super) fn wake(&mut self) {
         self.net.worker().serve(std::mem::take(&mut self.ready));
-        self.deferred.clear();
     }
 
     /// Returns `answer` once the replicas have acknowledged all `waits`; [`Answer::Unknown`] if they do not, or the

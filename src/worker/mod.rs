@@ -23,7 +23,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::run::blocking;
 use crate::state::State;
 use crate::state::clients::guests::Guests;
-use crate::state::keyspace::partition::DbKey;
+use crate::state::keyspace::partition::ReadyKeys;
 use crate::state::stats::WorkerStats;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
@@ -183,8 +183,8 @@ impl Worker {
     }
 
     /// Serves clients that are blocked on keys which have changed otherwise than by a command of this worker.
-    pub(crate) fn serve(&self, ready: Vec<DbKey>) {
-        if !ready.is_empty() {
+    pub(crate) fn serve(&self, ready: ReadyKeys) {
+        if !ready.keys.is_empty() {
             let (mut client, mut out) = (Client::detached(&self.state), Output::default());
             self.with_site(&mut client, &mut out, |context| blocking::serve(context, ready));
         }

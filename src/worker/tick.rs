@@ -236,7 +236,7 @@ pub(crate) fn expire_some(worker: &Worker, partition: u8, now_ms: i64) -> bool {
     let more = expiry.remove_due(partition, &mut guard, LOOKS);
     drop(guard);
     if !expiry.ready.is_empty() {
-        worker.serve(std::mem::take(&mut expiry.ready));
+        worker.serve(std::mem::take(&mut expiry.ready).into());
     }
     more
 }

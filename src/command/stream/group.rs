@@ -23,6 +23,9 @@ use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 
+/// XACK concerns only entries that have been delivered.
+const ACKNOWLEDGES: Inspect = Inspect::sparing(|_, _, _, _| true);
+
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 /// The memory that delivering an entry takes, without its fields: for the lists of pending entries, and in the reply.
 const DELIVERY_BYTES: usize = 256;
@@ -34,7 +37,7 @@ const FEW_ENTRIES: usize = 10;
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] =
     &[
-        command("xack", -4, Family::Stream, xack).edits(Edit::Recorded).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
+        command("xack", -4, Family::Stream, xack).edits(Edit::Recorded).inspect(&ACKNOWLEDGES).flags(WRITE).keys(spec::UPDATE).complexity("O(N)").doc(
             "5.0.0",
             "key group id [id ...]",
             "Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.",

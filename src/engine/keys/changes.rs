@@ -30,7 +30,7 @@ impl Keys<'_> {
     pub(crate) fn awake(&mut self, key: &[u8]) {
         let db = self.db;
         if self.enter(key).0.is_awaited(db, key) {
-            self.rare().ready.push((db, key.into()));
+            self.rare().ready.keys.push((db, key.into()));
         }
     }
 
@@ -58,7 +58,7 @@ impl Keys<'_> {
             partition.dbs[db].changed(h, key);
         }
         if partition.is_awaited(db, key) {
-            self.rare().ready.push((db, key.into()));
+            self.rare().ready.keys.push((db, key.into()));
         }
         self.note_touch(key, || Touch::of(event));
         self.notify(class, event, db, key);

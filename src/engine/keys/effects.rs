@@ -341,7 +341,7 @@ impl<'a> Keys<'a> {
 
     /// Takes the keys that are ready for blocked clients.
     pub(crate) fn take_woken(&mut self) -> Vec<DbKey> {
-        self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready))
+        self.rare.as_mut().map_or_else(Vec::new, |rare| std::mem::take(&mut rare.ready.keys))
     }
 }
 

@@ -9,9 +9,13 @@ impl Keys<'_> {
     #[inline(never)]
     pub(in crate::engine) fn unchanged(&self) -> Unchanged {
         let (mut count, mut since_ns) = (0, 0);
-        let mut add = |at: usize, hash| {
+        let mut add = |at: usize, hash: Option<u32>| {
             count += 1;
-            since_ns = self.held[at].1.unchanged_since_ns(hash).unwrap_or(u64::MAX).max(since_ns);
+            let partition = &self.held[at].1;
+            // A read of whole partitions has not waited for blocked clients, whose elements count as popped.
+            let is_promised = hash.is_none() && partition.promises.exist();
+            let unchanged = partition.unchanged_since_ns(hash).filter(|_| !is_promised);
+            since_ns = unchanged.unwrap_or(u64::MAX).max(since_ns);
         };
         if self.routed.is_empty() {
             (0..self.held.len()).filter(|at| self.covers(self.held[*at].0)).for_each(|at| add(at, None));

@@ -72,7 +72,7 @@ impl Keys<'_> {
         for at in 0..self.held.len() {
             let uncommitted = self.held[at].1.uncommitted.as_mut();
             let deferred = uncommitted.map(|own| std::mem::take(&mut own.deferred)).unwrap_or_default();
-            self.rare().ready.extend(deferred);
+            self.rare().ready.keys.extend(deferred);
         }
         if let Some(stray) = tentative.stray {
             self.held.iter_mut().for_each(|(_, partition)| partition.undo());

@@ -196,7 +196,7 @@ impl Keys<'_> {
             if !partition.load((self.state, self.stats), (db, key), self.now_ms, fetches) {
                 partition.admit(self.state, (db, key), access, fetches, stops)?;
             } else if partition.is_awaited(db, key) {
-                self.rare().ready.push((db, key.into()));
+                self.rare().ready.keys.push((db, key.into()));
             }
         }
         if access.writes() {

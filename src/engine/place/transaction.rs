@@ -14,7 +14,7 @@ use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::record;
-use crate::engine::run::blocking::promises::await_own_promise;
+use crate::engine::run::blocking::behind;
 use crate::engine::run::script_run;
 use crate::engine::table::command::{Group, Merge, flag};
 use crate::engine::table::facts::Fact;
@@ -33,7 +33,7 @@ pub(crate) fn forward_transaction(
     held: &Held<'_>,
 ) -> Option<Flow> {
     if !context.state.cluster.is_on() {
-        return None;
+        return await_blocked(context, multi, held);
     }
     let state = context.state;
     let is_peer = context.client.is_peer();
@@ -178,10 +178,8 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
     };
     match passage {
         Passage::Run => {
-            let forestalled =
-                |(row, args): (&Row, Args)| await_own_promise(state, context.client, row.command, args, held);
-            if let Some(ticket) = queued(multi).find_map(forestalled) {
-                return Some(Flow::Wait(ticket));
+            if let Some(flow) = await_blocked(context, multi, held) {
+                return Some(flow);
             }
             for (row, args) in queued(multi) {
                 count_for_regions(context, row.command, args, held, true);
@@ -206,6 +204,14 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
             Some(Flow::Next)
         }
     }
+}
+
+/// Has a transaction wait while any of its keys belongs to blocked clients.
+fn await_blocked(context: &RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
+    if !behind::may_wait(held) {
+        return None;
+    }
+    behind::of_transaction(context.state, context.client.db, &multi.queue, held).map(Flow::Wait)
 }
 
 /// Forwards a transaction with the client's watches. In a later `wave`, it goes to whichever node serves it by then.

@@ -7,8 +7,9 @@
 //!
 //! That applies if this node has both the client and the keys. Any other request runs as an *attempt*, which never
 //! blocks (`vain.rs`). A *guest* holds its place in the same queues. [`serve`] only wakes a guest, whose node then
-//! makes another attempt (`promises.rs`).
+//! makes another attempt (`promises.rs`). Until then, other requests for the key wait (`behind.rs`).
 
+pub(crate) mod behind;
 pub(crate) mod promises;
 pub(crate) mod vain;
 
@@ -29,7 +30,7 @@ use crate::state::State;
 use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
 use crate::state::clients::{ClientShared, Mail, Unblock, client_flag};
-use crate::state::keyspace::partition::DbKey;
+use crate::state::keyspace::partition::{Partition, ReadyKeys};
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use crate::state::transaction::{Clash, Mode, fingerprint};
@@ -273,8 +274,8 @@ pub(crate) fn one_of_several<'k, T: Stored>(
 }
 
 /// Serves the clients that wait for `ready` keys. The caller holds no partition.
-pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
-    let mut ready = VecDeque::from(ready);
+pub(crate) fn serve(context: &mut RequestContext, ReadyKeys { keys, mut behind }: ReadyKeys) {
+    let mut ready = VecDeque::from(keys);
     let mut mailed = 0;
     while let Some((db, key)) = ready.pop_front() {
         // Thousands may be waiting for an element that only one of them gets. So fetch one waiter at a time, and
@@ -297,7 +298,7 @@ pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
                 break;
             }
             let is_next = |waiter: &Waiter| {
-                promised.has_all(entry) || offer(context, &mut promised, waiter, &key, entry)
+                promised.has_all(entry) || offer(context, &partition, &mut promised, waiter, &key, entry)
             };
             let Some((at, waiter)) = partition.next_waiter(db, &key, passed.as_ref(), is_next) else { break };
             if promised.has_all(entry) {
@@ -305,7 +306,9 @@ pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
             }
             drop(partition);
             let is_served = waiter.begin() && {
-                ready.extend(serve_one(context, &waiter, &mut mailed));
+                let more = serve_one(context, &waiter, &mut mailed);
+                ready.extend(more.keys);
+                behind.extend(more.behind);
                 waiter.is_over()
             };
             if !is_served {
@@ -317,7 +320,8 @@ pub(crate) fn serve(context: &mut RequestContext, ready: Vec<DbKey>) {
 
 /// Offers the `entry` of `key` to the next waiter of its queue. A guest is woken; true if it is a client to be served now.
 fn offer(
-    context: &RequestContext,
+    context: &mut RequestContext,
+    partition: &Partition,
     promised: &mut Promised,
     waiter: &Waiter,
     key: &[u8],
@@ -329,9 +333,13 @@ fn offer(
             return false;
         }
         match &waiter.guest {
-            Some(guest) => {
-                guest.woken_by.store(context.client.author.client, Ordering::Relaxed);
-                guest.wake(&context.state.cluster);
+            Some(_) => {
+                // A move also fills a key that no promise covers, so the push is answered only afterwards.
+                if let Some(hold) =
+                    promises::make(context.state, partition, waiter).filter(|_| command.keys.len() > 1)
+                {
+                    context.client.conditions.waits.add_mover(hold.ticket());
+                }
             }
             None if promised.delays(command, args) => {}
             None => return true,
@@ -366,13 +374,13 @@ pub(crate) fn is_news(waiter: &Waiter, key: &[u8], entry: Option<&Entry>, now_ms
 }
 
 /// Runs a waiter's request; returns the keys that it made ready for others. `mailed` counts the bytes of the replies.
-fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut usize) -> Vec<DbKey> {
+fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut usize) -> ReadyKeys {
     // All readers of a stream get the same entry, and no reply leaves before the last is made. Those for which there is no
     // memory ask again by themselves, so that each reply can leave at once.
     if *mailed > MAX_MAILED_BYTES || !memory::fits(Copies::Message, *mailed) {
         waiter.wait_on();
         waiter.send_on();
-        return Vec::new();
+        return ReadyKeys::default();
     }
     let row = table::by_number(waiter.row);
     // The client may have hung up before its worker has noticed. Checking its socket is safe, as that stays open while
@@ -384,7 +392,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         }
         waiter.served();
         waiter.client.send(Mail::Unblock(if is_gone { Unblock::TimeUp } else { Unblock::Demoted }));
-        return Vec::new();
+        return ReadyKeys::default();
     }
     let args = waiter.request.as_args();
     let (mut held, never_had_regions) = loop {
@@ -406,7 +414,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     {
         waiter.wait_on();
         waiter.send_on();
-        return Vec::new();
+        return ReadyKeys::default();
     }
     let mut waits = Waits::default();
     let clash = if locked::may_be_locked(&held) {
@@ -427,7 +435,7 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
         // again.
         waiter.wait_on();
         waiter.send_on();
-        return Vec::new();
+        return ReadyKeys::default();
     }
     // When a transaction ends, the waiter is served.
     if clash > Clash::Ordered || held.iter().any(|(_, partition)| partition.is_misfiled()) {
@@ -439,14 +447,14 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
                 .extend(waiter.keys.iter().map(|key| (waiter.db, key.clone())));
         }
         waiter.wait_on();
-        return Vec::new();
+        return ReadyKeys::default();
     }
     // A script that pauses may yet undo all changes of its partitions. When it ends, the waiter is served.
     let paused = held.iter_mut().filter(|(_, partition)| partition.is_paused);
     if let Some(uncommitted) = paused.filter_map(|(_, partition)| partition.uncommitted.as_mut()).next() {
         uncommitted.deferred.extend(waiter.keys.iter().map(|key| (waiter.db, key[..].into())));
         waiter.wait_on();
-        return Vec::new();
+        return ReadyKeys::default();
     }
     let began_ns = context.clock.now_ns();
     let mut out = Output::new(waiter.proto);

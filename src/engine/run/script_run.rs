@@ -5,6 +5,7 @@
 //! (`scripted.rs`). In a distributed transaction it passes its commands on ([`Remote`]). The restrictions of a run
 //! (read-only, out of memory) are checked for each command, in Redis's order and with Redis's errors.
 
+use super::blocking::behind;
 use crate::config::id;
 use crate::engine::admit;
 use crate::engine::admit::permission;
@@ -396,15 +397,20 @@ impl Run<'_, '_, '_> {
         })
     }
 
-    /// Whether a command may use its keys, whose partitions are held. A distributed transaction may keep it from them, and copies may be dirty.
+    /// Whether a command may use its keys, whose partitions are held. A distributed transaction or a blocked client may keep it from them, and copies may be dirty.
     #[inline]
     fn may_use_keys(&mut self, row: &Row, args: Args) -> bool {
         let cx = &mut *self.cx;
         if cx.keys.looks_only {
             return leased::may_call(cx.keys, row.command, args);
         }
-        !locked::may_be_locked(cx.keys.held())
-            || locked::admits_scripted(cx.state, cx.client, row.command, args, cx.keys.held())
+        let held = cx.keys.held();
+        let is_promised = cx.state.cluster.is_on()
+            && behind::may_wait(held)
+            && behind::of_unblocked(cx.state, cx.keys.db, row.command, args, held).is_some();
+        !is_promised
+            && (!locked::may_be_locked(held)
+                || locked::admits_scripted(cx.state, cx.client, row.command, args, held))
     }
 
     /// Locks another partition, which a slow script may be holding. The wait counts as running time, so this script may

@@ -214,7 +214,7 @@ fn slice(
         at.has_written |= keys.dirty > 0;
         keys.note_states();
         let ready = keys.leave(&mut at.waits);
-        if !ready.is_empty() {
+        if !ready.keys.is_empty() {
             blocking::serve(context, ready);
         }
         if !is_done? {

@@ -10,6 +10,7 @@ use crate::engine::place::rounds;
 use crate::engine::run::ahead::evaluating::Paths;
 use crate::engine::run::walk;
 use crate::state::State;
+use crate::state::keyspace::partition::Portion;
 use crate::state::warm::listing::Query;
 use crate::store::entry::Entry;
 use crate::store::partial::{Extent, Part, Selection};
@@ -35,6 +36,8 @@ pub(crate) struct Inspect {
     pub(crate) least_elements: fn(Args) -> usize,
     /// The consumer group that a request reads from, and the most new entries that it takes.
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
+    /// Whether a request on a key with this entry may run before a blocked one takes its portion: nobody could tell from the replies.
+    pub(crate) spares: fn(&State, Args, Option<&Entry>, Portion) -> bool,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
     /// Position 0 stands for the keys that it does not name. It is not asked about keys that it overwrites.
@@ -142,6 +145,7 @@ impl Inspect {
         is_ready: |entry, _| entry.is_some(),
         least_elements: |_| 1,
         group_demand: |_| None,
+        spares: |_, _, _, _| false,
         part_used: None,
         select: |_, _| None,
         takes_from_first: false,
@@ -183,6 +187,11 @@ impl Inspect {
     /// The answers for a command that sets this `expiry`.
     pub(crate) const fn expiring(expiry: fn(Args<'_>) -> Option<Expiry<'_>>) -> Inspect {
         Inspect { expiry: Some(expiry), ..Inspect::NONE }
+    }
+
+    /// The answers for a command that in these cases `spares` what is promised to a blocked client.
+    pub(crate) const fn sparing(spares: fn(&State, Args, Option<&Entry>, Portion) -> bool) -> Inspect {
+        Inspect { spares, ..Inspect::NONE }
     }
 
     /// The answers for a command that adds to a counter.

@@ -1,6 +1,6 @@
 //! *Guests*: requests that wait in the queues of this node, but that their client's node runs (`routing/blocking.rs`).
 //!
-//! A guest is never served here, as its client may be gone. It is woken, and what it would take is *promised* to it for a short time
+//! A guest is never served here, as its client may be gone. It is woken, and what it would take is *promised* to it
 //! (`engine/run/blocking/promises.rs`). A client of this node is a guest, too, if it also waits for keys of other nodes.
 
 use super::ClientShared;
@@ -9,7 +9,7 @@ use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::state::cluster::Cluster;
 use crate::state::sync::event_count::EventCount;
-use crate::state::sync::ticket::{Ticket, WaitQueue};
+use crate::state::sync::ticket::{Hold, Ticket, WaitQueue};
 use crate::state::transaction::{Answer, WaitId};
 use crossbeam::atomic::AtomicCell;
 use parking_lot::Mutex;
@@ -37,8 +37,8 @@ pub(crate) struct Guest {
     standing: AtomicCell<Standing>,
     /// When it got its latest promise.
     promised_ns: AtomicU64,
-    /// The connection whose change has last woken it.
-    pub(crate) woken_by: AtomicU64,
+    /// Whether all other requests respect that promise. Otherwise it has only looked at the key.
+    is_firm: AtomicBool,
     /// The requests that wait until its promise ends.
     behind: WaitQueue,
 }
@@ -137,7 +137,7 @@ impl Guest {
             bell: Arc::clone(bell),
             standing,
             promised_ns: AtomicU64::new(0),
-            woken_by: AtomicU64::new(0),
+            is_firm: AtomicBool::new(false),
             behind: WaitQueue::new(),
         }
     }
@@ -154,8 +154,22 @@ impl Guest {
     /// Wakes it. Nothing is kept for the guest of a node that may hang: that has to ask again first.
     pub(crate) fn wake(&self, cluster: &Cluster) {
         self.promised_ns.store(cluster.now_ns(), Relaxed);
+        self.is_firm.store(self.has_firm_promise(), Relaxed);
         self.stand(if self.bell.origin.may_hang(cluster) { Standing::Passed } else { Standing::Promised });
         self.bell.ring();
+    }
+
+    /// Wakes it with a firm promise. Returns a hold that lasts as long as that, if it is new. The caller holds the partition.
+    pub(crate) fn promise(&self, cluster: &Cluster) -> Option<Hold> {
+        // The hold comes first, as another thread may end the promise at once.
+        let hold = self.behind.hold();
+        self.wake(cluster);
+        let was_firm = self.is_firm.swap(true, Relaxed);
+        (self.standing() == Standing::Promised && !was_firm).then_some(hold)
+    }
+
+    pub(crate) fn has_firm_promise(&self) -> bool {
+        self.standing() == Standing::Promised && self.is_firm.load(Relaxed)
     }
 
     /// Has the next change of the key wake it. The caller holds the partition.
@@ -163,17 +177,16 @@ impl Guest {
         self.stand(Standing::Asleep);
     }
 
-    /// Ends its promise; false if it had none.
-    pub(crate) fn pass(&self) -> bool {
-        let had_one = self.standing.compare_exchange(Standing::Promised, Standing::Passed).is_ok();
-        if had_one {
-            self.behind.wake();
-        }
-        had_one
+    /// Ends its promise, if it has one. Those that wait for that go on when the result is dropped.
+    pub(crate) fn pass(&self) -> Option<WaitQueue> {
+        self.standing
+            .compare_exchange(Standing::Promised, Standing::Passed)
+            .is_ok()
+            .then(|| self.behind.take())
     }
 
     fn stand(&self, standing: Standing) {
-        if self.standing.swap(standing) == Standing::Promised {
+        if self.standing.swap(standing) == Standing::Promised && standing != Standing::Promised {
             self.behind.wake();
         }
     }

@@ -3,7 +3,6 @@
 //! Invariant: a key lies in the partition of its slot, unless it belongs to a region (`sharding.rs`).
 
 use super::lazyfree::Lazyfree;
-use crate::state::clients::guests::Standing;
 use crate::state::clients::waiting::Waiter;
 use crate::state::pubsub::tracking::ReaderTable;
 use crate::state::replication::effect;
@@ -27,6 +26,7 @@ mod expired;
 mod fallback;
 mod filing;
 mod locks;
+mod promises;
 mod sharding;
 mod slots;
 mod uncommitted;
@@ -37,6 +37,7 @@ pub(crate) use crate::cluster::metadata::PARTITIONS;
 pub(crate) use cached::Timed;
 pub(crate) use dbs::Dbs;
 pub(crate) use filing::{Requests, UNFILED};
+pub(crate) use promises::{Portion, Promise, ReadyKeys, Taker};
 pub(crate) use sharding::{Sharding, Unsharded};
 pub use slots::{PartitionSet, partition_of, slot};
 pub(crate) use slots::{SLOTS, SLOTS_PER_PARTITION, slot_of};
@@ -67,8 +68,7 @@ pub struct Partition {
     waiting: HashMap<DbKey, VecDeque<Arc<Waiter>>>,
     /// False if all waiting requests [pop](Waiter::pops). Each job may empty its key, which must not be told to thousands.
     pub(crate) has_other_waiters: bool,
-    /// False if no waiting request is a prompt guest. Each job would otherwise look at all its queue's waiters for their promises.
-    pub(crate) has_prompt_guests: bool,
+    pub(crate) promises: promises::Promises,
     /// The clients that cache a key, whatever its database.
     pub(crate) tracked: ReaderTable,
     /// Its replication state, if the node belongs to a cluster or has had an append-only log.
@@ -100,7 +100,7 @@ impl Partition {
             watched: HashMap::new(),
             waiting: HashMap::new(),
             has_other_waiters: false,
-            has_prompt_guests: false,
+            promises: Default::default(),
             tracked: ReaderTable::default(),
             replication: None,
             ledger: None,
@@ -375,8 +375,6 @@ impl Partition {
     /// Appends a waiter to the queue for `key`.
     pub(crate) fn enqueue(&mut self, waiter: &Arc<Waiter>, key: &[u8]) {
         self.has_other_waiters = !waiter.pops || (self.has_other_waiters && !self.waiting.is_empty());
-        self.has_prompt_guests = waiter.guest.as_ref().is_some_and(|guest| guest.bell.is_prompt)
-            || (self.has_prompt_guests && !self.waiting.is_empty());
         self.waiting.entry((waiter.db, key.into())).or_default().push_back(Arc::clone(waiter));
     }
 
@@ -407,6 +405,7 @@ impl Partition {
 
     /// Makes all waiting requests start over, wherever their keys are served now.
     pub(crate) fn send_waiters_on(&mut self) {
+        self.promises = Default::default();
         for (_, queue) in self.waiting.drain() {
             queue.iter().for_each(|waiter| waiter.send_on());
         }
@@ -436,14 +435,14 @@ impl Partition {
         queue.into_iter().flatten()
     }
 
-    /// Whether an element is promised to a client of another node.
-    pub(crate) fn has_promised(&self) -> bool {
-        self.waiting.values().flatten().any(|waiter| waiter.standing() == Some(Standing::Promised))
-    }
-
     /// The keys of `db` that requests wait for.
     pub(crate) fn awaited(&self, db: usize) -> impl Iterator<Item = &[u8]> {
         self.waiting.keys().filter(move |(other, _)| *other == db).map(|(_, key)| &**key)
+    }
+
+    /// The keys of all databases that requests wait for.
+    pub(crate) fn all_awaited(&self) -> impl Iterator<Item = &DbKey> {
+        self.waiting.keys()
     }
 
     /// The number of keys that requests wait for.

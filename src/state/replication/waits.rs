@@ -3,6 +3,7 @@
 use super::ReplicationStream;
 use crate::state::log::{Goal, Log, LogHandle};
 use crate::state::pubsub::outbox::{Arrivals, Outbox};
+use crate::state::sync::ticket::Ticket;
 use crate::state::warm::{Receipt, Receipts};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -25,6 +26,8 @@ struct RareWaits {
     receipts: Receipts,
     /// Pub/sub messages and invalidations that must reach their nodes first.
     arrivals: Arrivals,
+    /// Blocked clients of other nodes that have yet to move what the request has pushed.
+    movers: Vec<Ticket>,
 }
 
 impl Waits {
@@ -65,7 +68,7 @@ impl Waits {
     }
 
     /// Whether both wait for the same nodes, and both or neither for the log. False if either waits for an upstream
-    /// server, since those are not compared.
+    /// server or a blocked client, since those are not compared.
     pub(crate) fn awaits_same_nodes(&self, other: &Waits) -> bool {
         self.log.is_some() == other.log.is_some()
             && match (&self.rare, &other.rare) {
@@ -73,6 +76,8 @@ impl Waits {
                 (Some(ours), Some(theirs)) => {
                     !self.has_receipts()
                         && !other.has_receipts()
+                        && ours.movers.is_empty()
+                        && theirs.movers.is_empty()
                         && ours.arrivals.has_same_nodes(&theirs.arrivals)
                 }
                 _ => false,
@@ -95,6 +100,12 @@ impl Waits {
     pub(crate) fn add_receipt(&mut self, receipt: Arc<Receipt>) {
         self.additions = self.additions.wrapping_add(1);
         self.rare.get_or_insert_default().receipts.0.push(receipt);
+    }
+
+    /// Makes the reply wait until a blocked client has had its turn, which calls the `ticket`.
+    pub(crate) fn add_mover(&mut self, ticket: Ticket) {
+        self.additions = self.additions.wrapping_add(1);
+        self.rare.get_or_insert_default().movers.push(ticket);
     }
 
     /// Makes the reply wait until these messages or invalidations have arrived.
@@ -132,6 +143,7 @@ impl Waits {
             for receipt in rare.receipts.0 {
                 self.add_receipt(receipt);
             }
+            rare.movers.into_iter().for_each(|ticket| self.add_mover(ticket));
         }
         if let Some((handle, goal)) = &other.log {
             self.add_logged(handle.log(), *goal);
@@ -161,6 +173,10 @@ impl Waits {
                 return Poll::Ready(false);
             }
             std::task::ready!(rare.arrivals.poll(task));
+            while let Some(ticket) = rare.movers.last_mut() {
+                std::task::ready!(ticket.poll(task));
+                rare.movers.pop();
+            }
             self.rare = None;
         }
         Poll::Ready(true)

@@ -10,6 +10,7 @@ use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// The delay before a partition that was locked is tried again.
@@ -54,7 +55,12 @@ impl Ticket {
 
     /// Ready once it is called. Await this to its end only once.
     pub(crate) async fn called(&mut self) {
-        poll_fn(|task| self.0.call.as_mut().poll(task)).await;
+        poll_fn(|task| self.poll(task)).await;
+    }
+
+    /// [`Ticket::called`], for a caller that is no future.
+    pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        self.0.call.as_mut().poll(task)
     }
 
     /// A hold that lasts as long as this ticket.
@@ -101,6 +107,11 @@ impl WaitQueue {
     /// A hold that lasts until the next wake.
     pub(crate) fn hold(&self) -> Hold {
         Hold(Arc::clone(self.next.lock().get_or_insert_default()))
+    }
+
+    /// Moves the present tickets and holds to a new queue.
+    pub(crate) fn take(&self) -> WaitQueue {
+        WaitQueue { wakes: AtomicU64::new(0), next: Mutex::new(self.next.lock().take()) }
     }
 
     /// Calls all tickets.

@@ -39,20 +39,12 @@ pub struct Ledger {
 #[derive(Debug, Default)]
 pub(crate) struct DeferredKeys {
     pub(crate) keys: BTreeSet<DbKey>,
-    served: WaitQueue,
+    pub(crate) served: WaitQueue,
 }
 
 impl DeferredKeys {
     pub(crate) fn hold(&self) -> Hold {
         self.served.hold()
-    }
-
-    /// Moves the keys to `ready`, and their holds to `taken`, which the caller drops once it has served them.
-    pub(crate) fn take(&mut self, ready: &mut Vec<DbKey>, taken: &mut Vec<DeferredKeys>) {
-        if !self.keys.is_empty() {
-            ready.extend(std::mem::take(&mut self.keys));
-            taken.push(std::mem::take(self));
-        }
     }
 }
 

@@ -49,7 +49,7 @@ impl Mode {
         !(self.only_reads() && other.only_reads())
     }
 
-    fn only_reads(self) -> bool {
+    pub(crate) fn only_reads(self) -> bool {
         matches!(self, Mode::Read | Mode::OrderedRead)
     }
 

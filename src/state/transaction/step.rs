@@ -147,7 +147,7 @@ pub enum Work {
     /// No work: says that the commands belong to several requests. The step then fails if one command lacks memory, as
     /// the memory may suffice for that request alone.
     Combined,
-    /// Answer [`Answer::Refused`](super::Answer::Refused) if a client is blocked on one of these keys.
+    /// No work: coordinators of 0.4.0 name keys on which no client may be blocked. [`Work::Combined`] implies that.
     RequireUnawaited {
         /// Their partition.
         partition: u8,

@@ -6,15 +6,12 @@
 use super::{Coordinator, Done, Outcome};
 use crate::engine::client::Watching;
 use crate::engine::place::distributed::{Distributed, RequestKind};
-use crate::engine::table::command::{Group, Spread, flag};
-use crate::engine::table::spec::{self, Usage};
+use crate::engine::table::command::Spread;
 use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::Work;
 use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys};
 use crate::transaction::foresight::Foresight;
 use crate::transaction::plan::Plan;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// Maximum number of attempts. A retry after a conflict is worthwhile, as the key is then hot and the attempt can be
@@ -87,7 +84,6 @@ impl Coordinator<'_> {
         self.report = Default::default();
         let decider = self.begin(attempt, combined, &plan).await?;
         debug_assert!(decider.is_none(), "only a single command is delegated");
-        require_unawaited(attempt, self.client.db, combined);
         self.run_commands(attempt, combined, false).await
     }
 
@@ -132,30 +128,5 @@ fn report_used(attempt: &Attempt, db: usize, request: &Distributed) {
         let mut used = UsedKeys::default();
         request.requests.iter().for_each(|(row, args)| used.note(db, row.command, args.as_args()));
         used.report(attempt.state());
-    }
-}
-
-/// Makes `attempt` fail if a client is blocked on a key that it uses for anything but a push. A blocked client must get
-/// a pushed element before the next request can see it, but is served only at the commit.
-fn require_unawaited(attempt: &mut Attempt, db: usize, combined: &Distributed) {
-    let mut by_partition: BTreeMap<u8, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    for (row, args) in &combined.requests {
-        let command = row.command;
-        let args = args.as_args();
-        let may_use_queue =
-            matches!(command.group, Group::List | Group::SortedSet | Group::Stream | Group::Generic);
-        spec::visit(command, args, &mut |at, usage| {
-            let is_replaced = usage.contains(&Usage::OW) && command.group != Group::String;
-            // XADD may trim what an earlier one has added.
-            let only_pushes = command.flags.has(flag::SIGNAL) && command.group != Group::Stream;
-            let is_disturbed = is_replaced || (may_use_queue && !only_pushes);
-            if is_disturbed && let Some(key) = args.get(at) {
-                by_partition.entry(attempt.sharding.partition_of(db, key)).or_default().insert(key.to_vec());
-            }
-        });
-    }
-    for (partition, keys) in by_partition {
-        let node = attempt.node_of(partition).expect("the plan has all named keys");
-        attempt.queue(node, Work::RequireUnawaited { partition, db, keys: keys.into_iter().collect() });
     }
 }

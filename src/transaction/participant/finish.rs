@@ -270,7 +270,7 @@ impl<'n> Response<'n> {
         let mut replayer = Replayer::new(self.state());
         replayer.author =
             Author { node: if id.node == state.cluster.me() { 0 } else { id.node }, client: change.client };
-        replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready)
+        replayer.change(state, self.net.worker().stats(), number, partition, change, &mut self.ready.keys)
     }
 
     /// Commits what the ordered transaction `id` has done in its turn. It must have been resumed in this partition,

@@ -9,11 +9,14 @@ mod porter;
 use super::{enter, serves};
 use crate::cluster::gateways::is_gateway;
 use crate::command::stream::read::lacks_group;
-use crate::engine::run::blocking::{self, promises::Promised};
+use crate::engine::run::blocking::{
+    self,
+    promises::{self, Promised},
+};
 use crate::engine::table::{self, Row, command::Group};
 use crate::state::clients::guests::{Bell, Guest, Origin, Respond, Standing, Stay, Unanswered};
 use crate::state::clients::waiting::Waiter;
-use crate::state::keyspace::partition::{DbKey, Partition};
+use crate::state::keyspace::partition::{DbKey, Partition, ReadyKeys};
 use crate::state::pubsub::tracking::Author;
 use crate::state::transaction::{
     Answer, Awaited, Clash, Mode, Place, Question, Queued, Queueing, WaitId, fingerprint,
@@ -93,13 +96,14 @@ pub(crate) fn leave(worker: &Worker, id: WaitId) {
     let Some(stay) = worker.guests.borrow_mut().stays.remove(&id) else { return };
     stay.has_left.set(true);
     stay.question.take();
-    let mut ready = Vec::new();
+    let mut ready = ReadyKeys::default();
     for waiter in stay.waiters.take().into_values().filter(|waiter| waiter.cancel()) {
         blocking::leave_queues(&worker.state, &waiter);
         // If the waiter is still in its queue, another worker holds the partition, and may be waking it at this moment.
         if waiter.standing() != Some(Standing::Asleep) || Arc::strong_count(&waiter) > 1 {
-            ready.push(key_of(&waiter));
+            ready.keys.push(key_of(&waiter));
         }
+        ready.behind.extend(waiter.guest.as_ref().and_then(Guest::pass));
     }
     worker.serve(ready);
 }
@@ -217,7 +221,11 @@ fn is_ready(state: &State, partition: &mut Partition, waiter: &Waiter, question:
         Question::First | Question::Now => Promised::firmly_before(partition, db, key, is_same_client),
     };
     if has_news && !promised().exhausts(entry, command, waiter.request.as_args()) {
-        guest.wake(&state.cluster);
+        if question == Question::Next {
+            promises::make(state, partition, waiter);
+        } else {
+            guest.wake(&state.cluster);
+        }
         return true;
     }
     guest.sleep();

@@ -1,6 +1,7 @@
 //! Takes all locks that a step wants at once, or none if its time limit for waiting runs out.
 
 use super::serves;
+use crate::engine::run::blocking::behind;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::completions::Attempt;
@@ -52,8 +53,10 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answ
             continue;
         };
         let mut in_the_way = obstacle(net, step, &held, now_ns)?;
-        if !is_first {
-            in_the_way = Some((Obstacle::Older, Ticket::uncalled()));
+        let promise = await_promises(net, step, &held, began_ns);
+        let awaits_promise = promise.is_some();
+        if awaits_promise || !is_first {
+            in_the_way = Some((Obstacle::Older, promise.unwrap_or_else(Ticket::uncalled)));
         }
         let (left_ns, ticket) = match in_the_way {
             None => {
@@ -80,12 +83,31 @@ pub(super) async fn acquire(net: &Net, step: &mut Step) -> Result<Acquired, Answ
             return Err(Answer::Contended(contended(step, &held)));
         }
         drop(held);
+        let mut ticket = ticket.within(Duration::from_nanos(left_ns));
+        if awaits_promise {
+            // The blocked client may need a transaction of its own, which must not queue behind this one.
+            queued = None;
+            net.worker().wait(&mut ticket).await;
+            is_first = !cluster.reserving.has_older(step.age, &step.wanted);
+            continue;
+        }
         let queued = queued
             .get_or_insert_with(|| cluster.reserving.join_by_age(step.id, step.age, step.wanted.clone()));
-        let mut ticket = ticket.within(Duration::from_nanos(left_ns));
         select(pin!(net.worker().wait(&mut ticket)), pin!(queued.changed(is_first))).await;
         is_first = queued.is_first();
     }
+}
+
+/// A ticket if a key that `step` has wanted since `began_ns` belongs to its blocked clients. These move along with a region's keys.
+fn await_promises(net: &Net, step: &Step, held: &Held<'_>, began_ns: u64) -> Option<Ticket> {
+    let (_, refiles) = step.under();
+    if refiles || !behind::may_wait(held) {
+        return None;
+    }
+    let mut wanted = held.iter().zip(step.wanted.0.values());
+    wanted.find_map(|((_, partition), locks)| {
+        behind::of_step(&net.worker().state, step, partition, locks, began_ns)
+    })
 }
 
 /// What is in the way of `step` in the `held` partitions, apart from the queue, and a ticket for its end. An error is the answer with which the

@@ -9,7 +9,7 @@ use crate::process::until_due_at;
 use crate::state::State;
 use crate::state::cluster::awaited;
 use crate::state::cluster::gateways::{Presence, Question};
-use crate::state::keyspace::partition::{Partition, PartitionSet};
+use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys};
 use crate::state::search::Owner;
 use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
@@ -219,7 +219,7 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
     let state = &*worker.state;
     let mut transactions = BTreeMap::<TransactionId, Overdue>::new();
     let mut is_misfiled = false;
-    let (mut ready, mut deferred) = (Vec::new(), Vec::new());
+    let mut ready = ReadyKeys::default();
     for number in 0..=u8::MAX {
         let Some(mut partition) = state.keyspace.try_enter(number).filter(|partition| !partition.is_paused)
         else {
@@ -233,8 +233,8 @@ fn sweep(worker: &Worker) -> (BTreeMap<TransactionId, Overdue>, bool) {
         if partition.is_led() {
             collect(state, (number, &mut partition), &mut transactions);
         }
+        partition.release_deferred(&mut ready);
         let ledger = partition.ledger_mut();
-        ledger.deferred.take(&mut ready, &mut deferred);
         ledger.tidy();
         if ledger.is_empty() {
             partition.drop_ledger();

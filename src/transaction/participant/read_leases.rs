@@ -91,7 +91,7 @@ fn last_entry(
         return None;
     }
     // An element that is promised to a blocked client counts as popped, but the replica would still show it.
-    if partition.has_promised() {
+    if partition.promises.exist() {
         return None;
     }
     replication.add_unsafe_entries(waits);

@@ -6,6 +6,7 @@ use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
 use crate::config::features::Features;
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
+use crate::engine::run::blocking::behind;
 use crate::engine::{reply, table};
 use crate::memory::{self, Permit};
 use crate::state::clients::limits;
@@ -14,7 +15,7 @@ use crate::state::import::is_importer;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::evict::{self, Room};
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Call, End, Step, TransactionId, Work};
+use crate::state::transaction::{Answer, Ballot, Call, End, Step, TransactionId, Work, fingerprint};
 use crate::state::{State, unix_ms};
 use crate::transaction::Net;
 use crate::transaction::replies::reply_bytes;
@@ -84,6 +85,11 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
             Answer::Concluded(stepped)
         }
         End::Vote(_) if !may_defer(state, step.id, &held, &deferred) => Answer::Paused,
+        End::Vote(ballot)
+            if ballot.is_ordered && disturbs_blocked(state, step.id, ballot, &held, &deferred) =>
+        {
+            Answer::Paused
+        }
         End::Vote(ballot) if ballot.is_ordered => {
             vote::propose(&mut response, &step, ballot, &mut held, deferred, stepped)
         }
@@ -111,6 +117,26 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
         }
     }
     state.fits_for_a_crowd(id.node, bytes)
+}
+
+/// Whether an ordered transaction could take what the one before it pushes for a blocked client. It then has to run under locks.
+fn disturbs_blocked(
+    state: &State,
+    id: TransactionId,
+    ballot: Ballot,
+    held: &Held,
+    deferred: &Deferred,
+) -> bool {
+    if ballot.decider.is_none() {
+        return deferred.values().flatten().any(|call| behind::disturbs(state, call, held));
+    }
+    held.iter().any(|(_, partition)| {
+        let is_locked =
+            |db, key| partition.claim(id).is_some_and(|it| it.locks.mode_of(fingerprint(db, key)).is_some());
+        partition
+            .all_awaited()
+            .any(|(db, key)| is_locked(*db, key) && behind::has_sleeper(partition, *db, key))
+    })
 }
 
 /// Takes the locks of `step` and does its work, except for the deferred commands. It is expected to copy

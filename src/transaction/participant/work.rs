@@ -7,6 +7,7 @@ use crate::engine::keys::Routed;
 use crate::engine::keys::tracking::Tracked;
 use crate::engine::place::pops;
 use crate::engine::replay::Replayer;
+use crate::engine::run::blocking::behind;
 use crate::engine::table::needs::reach;
 use crate::engine::table::uses::uses;
 use crate::engine::{encoding, run, table};
@@ -113,10 +114,11 @@ impl Runner {
                 let elsewhere = reached.without(&locked);
                 reached.without(&elsewhere)
             }
-            Work::Under { .. } | Work::Combined | Work::Divisible => PartitionSet::default(),
+            Work::Under { .. } | Work::Combined | Work::Divisible | Work::RequireUnawaited { .. } => {
+                PartitionSet::default()
+            }
             Work::Check(partition, _)
             | Work::Require(partition, _)
-            | Work::RequireUnawaited { partition, .. }
             | Work::Defer(partition, _)
             | Work::Apply(partition, _)
             | Work::Filing(partition)
@@ -137,6 +139,9 @@ impl Runner {
         if self.client.is_importer() && state.import.refuses(self.client.author.client) {
             return Err(Answer::Refused);
         }
+        if self.is_combined && disturbs_blocked(state, held, &work) {
+            return Err(Answer::Refused);
+        }
         let output = match work {
             Work::Call(call) => self.call(worker, held, &call, false),
             Work::Defer(_, call) => self.call(worker, held, &call, true),
@@ -145,12 +150,6 @@ impl Runner {
             }
             Work::Require(number, watched) if self.check(number, &mut held[0].1, &watched) => Ok(None),
             Work::Require(..) => Err(Answer::Changed),
-            Work::RequireUnawaited { db, keys, .. }
-                if !keys.iter().any(|key| held[0].1.is_awaited(db, key)) =>
-            {
-                Ok(None)
-            }
-            Work::RequireUnawaited { .. } => Err(Answer::Refused),
             Work::Combined => {
                 self.is_combined = true;
                 Ok(None)
@@ -163,7 +162,7 @@ impl Runner {
                 self.copy(worker, &mut held[0].1, &wanted, &values, &dbs).map(Some)
             }
             Work::Apply(_, change) => self.apply(worker, held, change).map(|()| None),
-            Work::Under { .. } => Ok(None),
+            Work::Under { .. } | Work::RequireUnawaited { .. } => Ok(None),
             Work::Filing(_) => Ok(Some(Output::Filing(held[0].1.filing.has, held[0].1.filing.wanted))),
             Work::Leaving { partition, dbs, from } => {
                 Ok(Some(Output::Leaving(held[0].1.leaving(partition, &state.keyspace.sharding(), dbs, from))))
@@ -360,6 +359,19 @@ impl Runner {
         held.push((number, partition));
         serve_at_release(state, held, ready);
         Ok(())
+    }
+}
+
+/// Whether `work` of combined requests could take what one of them has pushed for a blocked client, which is served only at the commit.
+fn disturbs_blocked(state: &State, held: &Held, work: &Work) -> bool {
+    let has_sleeper = |db: usize, key: &[u8]| behind::has_sleeper(&held[0].1, db, key);
+    match work {
+        Work::Call(call) => behind::disturbs(state, call, held),
+        Work::Copy { wanted, dbs, .. } => {
+            dbs.iter().any(|db| wanted.keys.iter().any(|key| has_sleeper(*db, key)))
+        }
+        Work::Apply(_, change) => change.keys.iter().any(|(db, key)| has_sleeper(*db, key)),
+        _ => false,
     }
 }
 

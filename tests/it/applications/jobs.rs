@@ -1,5 +1,7 @@
 //! A job is taken only for a client that is there, in the order in which clients have come, and waiting costs nothing.
 
+mod served;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -126,7 +128,8 @@ fn clients_of_all_nodes_are_served_in_order_and_keep_their_place() {
     let mut thief =
         sent(home, &format!("RPUSH {queue} 0\r\nEVAL \"return redis.call('LPOP', KEYS[1])\" 1 {queue}"));
     let [_, stolen] = [(); 2].map(|()| reply(&mut thief));
-    ask_patiently(home, &format!("RPUSH {queue} {} 1 2 3 4 5", text(&stolen)));
+    assert_eq!(stolen.text(), None);
+    ask_patiently(home, &format!("RPUSH {queue} 1 2 3 4 5"));
     assert_eq!(
         clients.each_mut().map(|client| text(&reply(client).items()[1])),
         ["0", "1", "2", "3", "4", "5"]

@@ -51,13 +51,18 @@ fn a_blocked_client_gets_its_element_before_the_pipeline_removes_it() {
     let cluster = start();
     let queue = key_at(&cluster.nodes[1], "queue");
     for node in &cluster.nodes {
-        let mut worker = node.connect();
-        worker.send(&["BLPOP", &queue, "0"]).expect("sent");
-        eventually("it waits", || info(&mut node.connect(), "blocked_clients") == 1);
-        let mut lines = turns("SET a# 1; RENAME a# b#");
-        lines.splice(TURNS..TURNS, [format!("LPUSH {queue} job"), format!("DEL {queue}")]);
-        assert_eq!(pipeline(&mut cluster.nodes[0].connect(), lines)[TURNS + 1], ":0");
-        assert_eq!(text(&worker.recv().expect("a job").items()[1]), "job");
+        for removal in
+            [format!("DEL {queue}"), format!("EVAL \"return redis.call('DEL', KEYS[1])\" 2 {queue} other")]
+        {
+            let mut worker = node.connect();
+            eventually("nobody waits", || info(&mut cluster.nodes[1].connect(), "total_blocking_keys") == 0);
+            worker.send(&["BLPOP", &queue, "0"]).expect("sent");
+            eventually("it waits", || info(&mut cluster.nodes[1].connect(), "total_blocking_keys") == 1);
+            let mut lines = turns("SET a# 1; RENAME a# b#");
+            lines.splice(TURNS..TURNS, [format!("RPUSH {queue} job"), removal]);
+            assert_eq!(pipeline(&mut cluster.nodes[0].connect(), lines)[TURNS + 1], ":0");
+            assert_eq!(text(&worker.recv().expect("a job").items()[1]), "job");
+        }
     }
 }
 

@@ -1,28 +1,32 @@
 //! First come, first served, although a guest (`state/clients/guests.rs`) needs a round trip to take its element.
 //!
 //! A key wakes as many guests as it has elements for, and these elements are *promised* to them. Blocking requests
-//! further back in the queue see only the remaining elements, and take them after the guests.
+//! further back in the queue see only the remaining elements, and take them after the guests. Other requests wait (`behind.rs`).
 //!
-//! The connection that has pushed the elements also waits for the guests before it reads or trims the key, as Redis
-//! would have served them by then. Other commands ignore promises, as they could starve otherwise: another client's
-//! LPOP takes what is there.
+//! An element is not popped before its guest's node asks for it, so it is still in its place if the client has gone.
+//!
+//! A request on several partitions looks at all its keys before it takes from one. That gives it only *loose* promises, which order
+//! the guests and hold up nobody else. Otherwise two such requests could wait for each other.
 
+use super::behind;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::table::command::{Command, Cx, Group, flag};
-use crate::engine::table::spec::Usage;
 use crate::engine::table::{self, spec};
 use crate::state::State;
 use crate::state::clients::guests::{Guest, Standing};
 use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::Held;
-use crate::state::keyspace::partition::Partition;
-use crate::state::sync::ticket::Ticket;
+use crate::state::keyspace::partition::{Partition, Portion, Taker};
+use crate::state::sync::ticket::{Hold, Ticket};
+use crate::state::transaction::fingerprint;
 use crate::store::entry::{Entry, ValueRef};
 use crate::store::hasher::hash;
+use crate::store::partial::Extent;
+use crate::store::types::list::End;
+use crate::store::types::stream::StreamId;
 use crate::store::value::Object;
 use shoal_protocol::resp::Args;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// What requests compete for at one key: a kind of value and, for a stream, the entries of one group.
 type Pool<'a> = (Group, &'a [u8]);
@@ -50,22 +54,18 @@ impl Promised {
         Promised::among(partition.waiters(db, key).take_while(|waiter| !is_own(waiter)))
     }
 
-    /// The part of [`Promised::before`] that a request must really leave alone. Guests that wait on several partitions
-    /// do not count. They may take from another key, or have done so already, and a pop must not skip its first key
-    /// because of them.
+    /// [`Promised::before`] without the loose promises.
     pub(crate) fn firmly_before(
         partition: &Partition,
         db: usize,
         key: &[u8],
         is_own: impl Fn(&Waiter) -> bool,
     ) -> Promised {
-        if !partition.has_prompt_guests {
+        if !partition.promises.exist() {
             return Promised::default();
         }
         let before = partition.waiters(db, key).take_while(|waiter| !is_own(waiter));
-        Promised::among(
-            before.filter(|waiter| waiter.guest.as_ref().is_none_or(|guest| guest.bell.is_prompt)),
-        )
+        Promised::among(before.filter(|waiter| waiter.guest.as_ref().is_none_or(Guest::has_firm_promise)))
     }
 
     fn among<'w>(waiters: impl Iterator<Item = &'w Arc<Waiter>>) -> Promised {
@@ -132,6 +132,11 @@ impl Promised {
         })
     }
 
+    /// Whether a further request competes for what is promised.
+    pub(super) fn concerns(&self, command: &Command, args: Args) -> bool {
+        self.share(command, args).is_some()
+    }
+
     /// Whether a further request has to let a guest take its part first.
     pub(super) fn delays(&self, command: &Command, args: Args) -> bool {
         self.share(command, args).is_some_and(|share| share.is_awaited)
@@ -156,11 +161,65 @@ fn demand<'a>(command: &Command, args: Args<'a>) -> Option<(Pool<'a>, usize)> {
     Some(((command.group, group), count))
 }
 
+/// What `waiter` takes of the `entry` that its key has now. Without one, that is all that a stream has ever had.
+pub(super) fn portion(waiter: &Waiter, entry: Option<&Entry>) -> Portion {
+    let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
+    match (command.group, entry.map(Entry::value)) {
+        (Group::Stream, Some(ValueRef::Object(Object::Stream(stream)))) => {
+            Portion::Entries { first: stream.last_id, before: stream.entries_added.saturating_sub(1) }
+        }
+        (Group::Stream, _) => Portion::Entries { first: StreamId::MIN, before: 0 },
+        (Group::List, _) => match command.inspect.part_used.map(|part_used| part_used(args, 1)) {
+            Some(part) if part.ends == 1 && part.extent == Extent::Front => Portion::Element(End::Front),
+            Some(part) if part.ends == 1 && part.extent == Extent::Back => Portion::Element(End::Back),
+            _ => Portion::Other,
+        },
+        _ => Portion::Other,
+    }
+}
+
+/// Wakes the guest of `waiter`, and keeps its key for it. Returns a hold that lasts as long as that, if it is new.
+pub(crate) fn make(state: &State, partition: &Partition, waiter: &Waiter) -> Option<Hold> {
+    let hold = waiter.guest.as_ref()?.promise(&state.cluster).filter(|_| !waiter.is_over())?;
+    let (db, key) = (waiter.db, &*waiter.keys[0]);
+    let taker = Taker {
+        author: waiter.author,
+        changes: table::by_number(waiter.row).command.may_change(),
+        portion: portion(waiter, partition.dbs[db].find(hash(key), key)),
+        since_ns: state.cluster.now_ns(),
+    };
+    partition.promises.add(db, key, hold.clone(), Some(taker));
+    Some(hold)
+}
+
+/// How many elements of the list at `key` are promised to guests that take one each. They count as popped.
+#[inline]
+pub(crate) fn count_elements(cx: &Cx, key: &[u8]) -> usize {
+    let (db, held) = (cx.keys.db, cx.keys.held());
+    if !behind::may_wait(held) {
+        return 0;
+    }
+    let takes_one = |taker: &&Taker| matches!(taker.portion, Portion::Element(_));
+    partition_of(held, cx.state, db, key).map_or(0, |partition| {
+        let print = Some(fingerprint(db, key));
+        partition.promises.with(print, |all| all.flat_map(|promise| &promise.taker).filter(takes_one).count())
+    })
+}
+
+/// The `held` partition of `key`.
+pub(super) fn partition_of<'h>(
+    held: &'h Held<'_>,
+    state: &State,
+    db: usize,
+    key: &[u8],
+) -> Option<&'h Partition> {
+    let number = if let [(only, _)] = &held[..] { *only } else { state.keyspace.partition_of(db, key) };
+    held.iter().find(|(other, _)| *other == number).map(|(_, partition)| &**partition)
+}
+
 /// The `held` partition in which requests wait for `key`.
 fn queue_of<'h>(held: &'h Held<'_>, state: &State, db: usize, key: &[u8]) -> Option<&'h Partition> {
-    let number = if let [(only, _)] = &held[..] { *only } else { state.keyspace.partition_of(db, key) };
-    let (_, partition) = held.iter().find(|(other, _)| *other == number)?;
-    partition.is_awaited(db, key).then_some(&**partition)
+    partition_of(held, state, db, key).filter(|partition| partition.is_awaited(db, key))
 }
 
 /// Whether a blocking request has to treat `key` as empty, as all that it has is promised to those in front.
@@ -179,8 +238,8 @@ pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
         })
 }
 
-/// Call this before a request runs: it uses up the promises made to it. Returns a ticket if it must first wait for a
-/// guest's attempt.
+/// Call this before a request runs: it uses up the promises made to it. Returns a ticket if it must first wait for
+/// blocked clients.
 #[inline]
 pub(crate) fn take_turn(
     state: &State,
@@ -189,54 +248,10 @@ pub(crate) fn take_turn(
     args: Args,
     held: &Held<'_>,
 ) -> Option<Ticket> {
-    if command.flags.has(flag::BLOCKING) {
-        return if client.is_peer() { redeem(state, client, command, args, held) } else { None };
+    if command.flags.has(flag::BLOCKING) && client.is_peer() {
+        return redeem(state, client, command, args, held);
     }
-    await_own_promise(state, client, command, args, held)
-}
-
-/// A ticket if a command would see or remove what its client's own push has promised to a guest.
-#[inline]
-pub(crate) fn await_own_promise(
-    state: &State,
-    client: &Client,
-    command: &Command,
-    args: Args,
-    held: &Held<'_>,
-) -> Option<Ticket> {
-    if command.group == Group::String || held.iter().all(|(_, partition)| partition.awaited_len() == 0) {
-        return None;
-    }
-    find_own_promise(state, client, command, args, held)
-}
-
-#[inline(never)]
-fn find_own_promise(
-    state: &State,
-    client: &Client,
-    command: &Command,
-    args: Args,
-    held: &Held<'_>,
-) -> Option<Ticket> {
-    let is_own = |guest: &&Guest| {
-        guest.standing() == Standing::Promised && guest.woken_by.load(Relaxed) == client.author.client
-    };
-    let mut met = None;
-    spec::visit(command, args, &mut |at, usage| {
-        // A pipeline of pushes must not take a round trip for each.
-        if usage.iter().any(|usage| matches!(usage, Usage::RO | Usage::RM | Usage::OW | Usage::Delete))
-            && let Some(key) = args.get(at)
-            && let Some(partition) = queue_of(held, state, client.db, key)
-        {
-            met = partition
-                .waiters(client.db, key)
-                .flat_map(|waiter| &waiter.guest)
-                .filter(is_own)
-                .last()
-                .or(met);
-        }
-    });
-    met.map(Guest::await_promise)
+    if behind::may_wait(held) { behind::of_command(state, client, command, args, held) } else { None }
 }
 
 #[inline(never)]
@@ -260,6 +275,9 @@ fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &
             own.extend(&waiter.guest);
         }
     });
+    if own.is_empty() && behind::may_wait(held) {
+        return behind::of_command(state, client, command, args, held);
+    }
     if ahead.is_none() {
         own.into_iter().for_each(|guest| _ = guest.pass());
     }

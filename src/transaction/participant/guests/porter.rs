@@ -4,6 +4,7 @@
 use super::{answer_if_awake, key_of};
 use crate::state::clients::guests::{Door, Guest, Stay};
 use crate::state::clients::waiting::Waiter;
+use crate::state::keyspace::partition::ReadyKeys;
 use crate::state::transaction::WaitId;
 use crate::transaction::{Net, within};
 use std::collections::BTreeSet;
@@ -69,13 +70,14 @@ impl Porter {
 
     /// Offers the elements that were promised to a guest at `since_ns` to the next waiters, unless it has fetched them.
     fn pass_on(&self, stay: &Stay, since_ns: u64) {
-        let mut lapsed = Vec::new();
-        for waiter in stay.waiters.borrow().values() {
-            if promised_ns(waiter) == Some(since_ns) && waiter.guest.as_ref().is_some_and(Guest::pass) {
-                lapsed.push(key_of(waiter));
+        let mut lapsed = ReadyKeys::default();
+        for waiter in stay.waiters.borrow().values().filter(|waiter| promised_ns(waiter) == Some(since_ns)) {
+            if let Some(behind) = waiter.guest.as_ref().and_then(Guest::pass) {
+                lapsed.keys.push(key_of(waiter));
+                lapsed.behind.push(behind);
             }
         }
-        if !lapsed.is_empty() {
+        if !lapsed.keys.is_empty() {
             stay.bell.origin.note_lapse(since_ns);
             // A panic in one of their commands must not end the porter.
             let worker = Rc::clone(self.net.worker());
