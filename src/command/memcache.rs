@@ -12,6 +12,7 @@
 mod admin;
 mod admit;
 mod binary;
+mod delayed;
 mod disabled;
 mod dump;
 mod forward;
@@ -39,7 +40,7 @@ use crate::state::memcache::Count;
 use crate::state::memcache::watchers::Topic;
 use crate::state::transaction::Mode;
 use crate::state::warm::Access;
-pub(crate) use admin::flush_due;
+pub(crate) use delayed::flush_due;
 pub(crate) use forward::binary_delete;
 pub(crate) use item::limits;
 use item::{Outcome, Storing, Version};

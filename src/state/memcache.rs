@@ -6,6 +6,7 @@ pub(crate) mod logins;
 pub(crate) mod tombstones;
 pub(crate) mod watchers;
 
+use super::keyspace::partition::PartitionSet;
 use super::stats::Counter;
 use crate::ordered::{ColdSort, VecMap};
 use hashbrown::HashMap;
@@ -103,8 +104,18 @@ pub(crate) struct Memcache {
     pub(crate) tombstones: tombstones::Tombstones,
     /// Databases to flush, with the Unix time in ms at which to do so.
     flushes: Mutex<BTreeMap<usize, i64>>,
-    /// Held from before a due flush is taken until it has run.
-    pub(crate) flushing: Mutex<()>,
+    /// The flushes that have just been due. Held from before one is taken until it has run.
+    pub(crate) flushing: Mutex<Vec<DueFlush>>,
+}
+
+/// A delayed flush whose time has come.
+pub(crate) struct DueFlush {
+    pub(crate) db: usize,
+    pub(crate) at_ms: i64,
+    /// The version of the map by then.
+    pub(crate) version: u64,
+    /// The partitions that are known to have had it.
+    pub(crate) done: PartitionSet,
 }
 
 impl Memcache {
@@ -118,12 +129,9 @@ impl Memcache {
         };
     }
 
-    /// Takes a database whose flush is due.
-    pub(crate) fn due_flush(&self, now_ms: i64) -> Option<usize> {
-        let mut flushes = self.flushes.lock();
-        let db = *flushes.iter().find(|(_, at_ms)| **at_ms <= now_ms)?.0;
-        flushes.remove(&db);
-        Some(db)
+    /// Takes a database whose flush is due, with the time of that.
+    pub(crate) fn due_flush(&self, now_ms: i64) -> Option<(usize, i64)> {
+        self.flushes.lock().extract_if(.., |_, at_ms| *at_ms <= now_ms).next()
     }
 
     /// Whether a delayed flush runs, or is due before a step of a region that begins now can be expected to end.
@@ -212,8 +220,8 @@ mod tests {
         memcache.flush_at(0, Some(2000));
         memcache.flush_at(3, Some(1500));
         assert_eq!(memcache.due_flush(1000), None);
-        assert_eq!(memcache.due_flush(1500), Some(3));
-        assert_eq!(memcache.due_flush(2000), Some(0));
+        assert_eq!(memcache.due_flush(1500), Some((3, 1500)));
+        assert_eq!(memcache.due_flush(2000), Some((0, 2000)));
         assert_eq!(memcache.due_flush(2000), None);
         memcache.flush_at(0, Some(3000));
         memcache.flush_at(0, None);

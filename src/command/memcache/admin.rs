@@ -15,9 +15,7 @@ use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::memcache::Count;
 use crate::state::memcache::tombstones::MAX_TOMBSTONES;
 use crate::state::memcache::watchers::Topics;
-use crate::state::replication::Waits;
-use crate::state::stats::WorkerStats;
-use crate::state::{self, State, unix_ms};
+use crate::state::{self, State};
 use crate::store::table::Keyed;
 use shoal_protocol::memcache::{Crawler, Fault, Request, Tokens, Verb, write};
 use std::sync::Arc;
@@ -205,7 +203,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
 }
 
 /// Removes all items of the database of `keys`.
-fn flush(keys: &mut Keys) {
+pub(super) fn flush(keys: &mut Keys) {
     let (db, now_ms, tombstones) = (keys.db, keys.now_ms, &keys.state().memcache.tombstones);
     keys.each_partition(|_, partition| {
         for entry in partition.dbs[db].iter().take(MAX_TOMBSTONES / PARTITIONS) {
@@ -213,18 +211,6 @@ fn flush(keys: &mut Keys) {
         }
     });
     keys.flush_with_upstream(db..db + 1, true);
-}
-
-/// Flushes the databases whose delayed `flush_all` is due, and forgets earlier flushes.
-pub(crate) fn flush_due(state: &State, stats: &WorkerStats) {
-    let now_ms = unix_ms();
-    state.memcache.tombstones.sweep(now_ms);
-    let Some(_flushing) = state.memcache.flushing.try_lock() else { return };
-    while let Some(db) = state.memcache.due_flush(now_ms) {
-        let mut keys = Keys::new(state, stats, Held::new(), Routed::new(), db, now_ms);
-        flush(&mut keys);
-        let _nobody = keys.leave(&mut Waits::default());
-    }
 }
 
 /// `cache_memlimit <megabytes>`

@@ -3,7 +3,7 @@
 use crate::harness::asking::says;
 use crate::harness::cluster::{Cluster, SETTLES, member, signal};
 use crate::harness::disk::Host;
-use crate::harness::leases::MODERATE_LEASE;
+use crate::harness::leases::{LONG_LEASE, MODERATE_LEASE};
 use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
@@ -172,5 +172,22 @@ mod long {
         );
         cluster.nodes.push(member(Some(&cluster.nodes[0])));
         cluster.await_that("all keys are flushed", || says(&mut client, "DBSIZE") == ":0");
+    }
+
+    /// A third of the partitions have no primary when the flush is due. They move back later, and must not be flushed again.
+    #[test]
+    fn a_delayed_flush_runs_once_in_partitions_that_fail_over() {
+        let cluster = Cluster::start_with(3, &[LONG_LEASE]);
+        let mut client = cluster.nodes[0].connect();
+        let sets = || (0..KEYS).map(|key| format!("SET k{key} 1"));
+        pipeline(&mut client, sets());
+        let ordered = cluster.nodes[0].connect_memcached().line("flush_all 3").expect("a reply");
+        assert_eq!(ordered.trim_end(), "OK");
+        signal(&cluster.nodes[2], "STOP");
+        cluster.await_that("all keys are flushed", || says(&mut client, "DBSIZE") == ":0");
+        pipeline(&mut client, sets());
+        signal(&cluster.nodes[2], "CONT");
+        cluster.settle(3);
+        assert_eq!(says(&mut client, "DBSIZE"), format!(":{KEYS}"));
     }
 }
