@@ -209,14 +209,17 @@ impl<'a> Batch<'a> {
 
     /// Answers `requests` that are sorted by their waves, and have these `places`.
     async fn answer_stages(&mut self, mut requests: &mut [Forwarded], places: &[usize]) {
+        let mut setbacks = combined::Setbacks::default();
         while !requests.is_empty() {
             let place = places.len() - requests.len();
             if self.has_ended() {
                 return messages::skipped(self.client, &requests[0], place);
             }
-            let mut len = stages::split(requests).next().map_or(0, <[_]>::len);
-            let mut places = &places[place..];
-            if let Some(count) = combined::count(&self.worker.state, self.client, requests, place) {
+            let (state, places) = (&self.worker.state, &places[place..]);
+            let version = state.cluster.version();
+            if setbacks.allow(place, version)
+                && let Some(count) = combined::count(state, self.client, requests, place)
+            {
                 self.await_local_changes().await;
                 let mut placed = Vec::from_iter(places.iter().copied().zip(&requests[..count]));
                 placed.sort_unstable_by_key(|(place, _)| *place);
@@ -226,21 +229,17 @@ impl<'a> Batch<'a> {
                     continue;
                 }
                 // The attempt may have shown that a script uses undeclared keys, so that fewer belong together.
-                if combined::count(&self.worker.state, self.client, requests, place)
-                    .is_some_and(|now| now < count)
-                {
+                if combined::count(state, self.client, requests, place).is_some_and(|now| now < count) {
                     continue;
                 }
-                len = count;
+                setbacks.add(place..place + count, version);
             }
-            let next = requests.split_off_mut(..len).expect("they are among the requests");
-            for stage in stages::split_mut(next) {
-                let has_transaction = stage.iter().any(|request| request.distributed.is_some());
-                self.answer_stage(stage, places).await;
-                places = &places[stage.len()..];
-                if has_transaction {
-                    self.reply_early(self.answered.answers.len() - places.len()).await;
-                }
+            let len = stages::split(requests).next().map_or(0, <[_]>::len);
+            let stage = requests.split_off_mut(..len).expect("they are among the requests");
+            let has_transaction = stage.iter().any(|request| request.distributed.is_some());
+            self.answer_stage(stage, places).await;
+            if has_transaction {
+                self.reply_early(place + len).await;
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Runs many short stages of a pipeline (`engine/place/stages.rs`) as one distributed transaction. That keeps their order, and takes
-//! the round trips of one. If it fails, nothing was done, and the stages run one by one.
+//! the round trips of one. If it fails, nothing was done, and the stages run one by one for a while.
 
 use super::network;
 use super::pending::as_distributed;
@@ -14,6 +14,7 @@ use crate::state::State;
 use crate::transaction::coordinator::{Coordinator, Outcome};
 use crate::worker::Worker;
 use shoal_protocol::resp::Args;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Stages are combined if running them one by one would cost at least this many waves.
@@ -26,6 +27,27 @@ const MAX_COMMANDS: usize = 768;
 const COMMANDS_PER_STRAY: usize = 15;
 /// Maximum size of the commands in a combined transaction.
 const MAX_BYTES: usize = 512 << 10;
+
+/// The attempts to combine requests of one batch that have failed.
+#[derive(Default)]
+pub(super) struct Setbacks {
+    /// The places of the last one's requests, and the version of the map before it.
+    places: Range<usize>,
+    version: u64,
+    /// How many of those requests run alone in any case. It doubles, so that a batch wastes few attempts.
+    alone: usize,
+}
+
+impl Setbacks {
+    pub(super) fn add(&mut self, places: Range<usize>, version: u64) {
+        *self = Setbacks { places, version, alone: self.alone.saturating_mul(2).max(1) };
+    }
+
+    /// Whether another attempt may begin at `place`. Under a new map it is worth one, as a failover may have been the cause.
+    pub(super) fn allow(&self, place: usize, version: u64) -> bool {
+        place >= self.places.end || (version != self.version && place - self.places.start >= self.alone)
+    }
+}
 
 /// How many of the first `requests` should be combined, if any. The first one begins a stage, and has index `place` in its
 /// batch.

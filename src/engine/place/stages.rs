@@ -35,10 +35,6 @@ pub(crate) fn split(requests: &[Forwarded]) -> impl Iterator<Item = &[Forwarded]
     requests.chunk_by(share_stage)
 }
 
-pub(crate) fn split_mut(requests: &mut [Forwarded]) -> impl Iterator<Item = &mut [Forwarded]> {
-    requests.chunk_by_mut(share_stage)
-}
-
 fn share_stage(one: &Forwarded, next: &Forwarded) -> bool {
     one.wave / WAVES == next.wave / WAVES
 }
