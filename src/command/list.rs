@@ -239,7 +239,7 @@ fn push(cx: &mut Cx, args: Args, end: End) -> Result<(), CmdError> {
     let list = cx.keys.create_as::<List>(key)?;
     let before = list.len();
     list.push(end, args.from(2), limits);
-    let len = list.len() - promises::count_elements(cx, key).min(before);
+    let len = list.len() - promises::count_elements(cx, key, before);
     pushed(cx, key, end);
     cx.out.int(len as i64);
     Ok(())

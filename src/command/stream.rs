@@ -459,7 +459,7 @@ fn spares(state: &State, args: Args, found: Option<&entry::Entry>, portion: Port
         _ => 0,
     };
     match trim_args(state, args, true).ok().and_then(|options| options.trim).map(|trim| trim.keep) {
-        Some(Keep::Newest(most)) => added.saturating_sub(before) < most,
+        Some(Keep::Newest(most)) => i128::from(added) - before < i128::from(most),
         Some(Keep::From(least)) => least <= first,
         None => true,
     }

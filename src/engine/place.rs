@@ -71,7 +71,7 @@ pub(crate) fn forward(
     if context.state.cluster.is_on() {
         return forward_in_turn(context, row, args, held);
     }
-    // Another worker may be about to serve blocked clients. Nobody pops a string, so those commands are spared the look.
+    // Another worker may be about to serve blocked clients. Commands on strings take no element, and are spared the look.
     if row.command.group == Group::String || !behind::may_wait(held) {
         return None;
     }

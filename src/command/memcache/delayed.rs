@@ -1,4 +1,4 @@
-//! Runs a delayed `flush_all` when its time has come: once in each partition, whichever node serves it.
+//! Runs a delayed `flush_all` when its time has come.
 //!
 //! A partition may be between two primaries at that time. So each flushed partition gets a record, as for a forwarded request
 //! (`state/replication/completions.rs`), and for a while each node also flushes the partitions that it gains without one.
@@ -36,7 +36,11 @@ pub(crate) fn flush_due(state: &State, stats: &WorkerStats) {
         }
     }
     recent.retain(|due| now_ms < due.at_ms + MAKE_UP_MS);
-    for due in recent.iter_mut().filter(|_| state.cluster.has_lease()) {
+    // A node that was away may have missed that its flush was called off.
+    let stands = |due: &&mut DueFlush| {
+        state.agreed_flush_ms(due.db).is_some_and(|at_ms| (at_ms - due.at_ms).abs() < SAME_FLUSH_MS)
+    };
+    for due in recent.iter_mut().filter(|_| state.cluster.has_lease()).filter(stands) {
         let missed = missed(state, due);
         if !missed.is_empty() && run(state, stats, due.db, Some(missed)) {
             record(state, due, missed);

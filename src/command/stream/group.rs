@@ -19,12 +19,16 @@ use crate::engine::table::facts::{Edit, ForFollowers};
 use crate::engine::table::inspect::Inspect;
 use crate::engine::table::shape::ReplyShape;
 use crate::engine::table::spec;
+use crate::state::keyspace::partition::Portion;
 use crate::store::types::stream::{Group, Stream, StreamId};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 
-/// XACK concerns only entries that have been delivered.
-const ACKNOWLEDGES: Inspect = Inspect::sparing(|_, _, _, _| true);
+/// XACK of earlier entries does not concern those that are about to be delivered.
+const ACKNOWLEDGES: Inspect = Inspect::sparing(|_, args, _, portion| {
+    let Portion::Entries { first, .. } = portion else { return false };
+    args.from(3).iter().all(|id| StreamId::parse(id, 0).is_some_and(|id| id < first))
+});
 
 const WRITE: Flags = flags([flag::WRITE, flag::FAST]);
 /// The memory that delivering an entry takes, without its fields: for the lists of pending entries, and in the reply.

@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command("xread", -4, Group::Stream, xread).in_resp3(&ReplyShape::MapOfPairs)
         .flags(flags([flag::READONLY, flag::BLOCKING, flag::MOVABLE_KEYS]))
         .keys(&[behind_streams(1)])
-        .inspect(&Inspect { has_news: |stream, key, args| has_news(stream, key, args, false), timeout, ..Inspect::NONE })
+        .inspect(&WITHOUT_GROUP)
         .complexity("O(N)")
         .history(&[("8.10.0", "Added the `MAXCOUNT` and `MAXSIZE` options.")])
         .doc(
@@ -308,9 +308,18 @@ fn extent_by_count<'a>(stream: &Stream, key: &[u8], read: &ReadArgs<'a>) -> Opti
     Some(extent)
 }
 
+/// What the engine can ask about XREAD.
+const WITHOUT_GROUP: Inspect = Inspect {
+    has_news: |stream, key, args| has_news(stream, key, args, false),
+    last_read: |stream, key, args| last_read(stream, key, args, false).unwrap_or(StreamId::MIN),
+    timeout,
+    ..Inspect::NONE
+};
+
 /// What the engine can ask about XREADGROUP.
 pub(super) const OF_GROUP: Inspect = Inspect {
     has_news: |stream, key, args| has_news(stream, key, args, true),
+    last_read: |stream, key, args| last_read(stream, key, args, true).unwrap_or(StreamId::MIN),
     group_demand: |args| Some((group_reading_on(args)?, ReadArgs::parse(args, true).ok()?.count)),
     timeout,
     ..Inspect::NONE
@@ -330,6 +339,15 @@ fn has_news(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> boo
         id => StreamId::parse(id, 0).is_none_or(|id| id < stream.last_id),
     };
     read.keys.iter().zip(read.ids).any(|(other, id)| other == key && is_behind(id))
+}
+
+/// The id after which such a request reads `stream`, if it is known.
+fn last_read(stream: &Stream, key: &[u8], request: Args, with_group: bool) -> Option<StreamId> {
+    let read = ReadArgs::parse(request, with_group).ok()?;
+    match read.group {
+        Some((group, _)) => Some(stream.groups().get(group)?.last_id),
+        None => StreamId::parse(read.keys.iter().zip(read.ids).find(|(other, _)| *other == key)?.1, 0),
+    }
 }
 
 /// The stream, if any. A request that has `waited` ignores keys of another type.

@@ -407,7 +407,7 @@ impl Run<'_, '_, '_> {
         let held = cx.keys.held();
         let is_promised = cx.state.cluster.is_on()
             && behind::may_wait(held)
-            && behind::of_unblocked(cx.state, cx.keys.db, row.command, args, held).is_some();
+            && behind::of_unblocked(cx.state, cx.keys.db, row.command, args, held, 0).is_some();
         !is_promised
             && (!locked::may_be_locked(held)
                 || locked::admits_scripted(cx.state, cx.client, row.command, args, held))

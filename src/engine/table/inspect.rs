@@ -14,7 +14,7 @@ use crate::state::keyspace::partition::Portion;
 use crate::state::warm::listing::Query;
 use crate::store::entry::Entry;
 use crate::store::partial::{Extent, Part, Selection};
-use crate::store::types::stream::Stream;
+use crate::store::types::stream::{Stream, StreamId};
 use crate::store::value::Object;
 use shoal_protocol::resp::{Args, OwnedArgs};
 use std::time::Duration;
@@ -30,6 +30,8 @@ type Demand<'a> = (&'a [u8], usize);
 pub(crate) struct Inspect {
     /// Whether a stream, stored at a key, may have entries for a waiting request.
     pub(crate) has_news: fn(&Stream, &[u8], Args) -> bool,
+    /// The id after which such a request reads, or any lower one.
+    pub(crate) last_read: fn(&Stream, &[u8], Args) -> StreamId,
     /// Whether the entry of a key, at this Unix time in ms, may let any other waiting request succeed.
     pub(crate) is_ready: fn(Option<&Entry>, i64) -> bool,
     /// The number of elements that a list must have for a waiting request.
@@ -142,6 +144,7 @@ impl Inspect {
     /// The answers for a command that knows no better.
     pub(crate) const NONE: Inspect = Inspect {
         has_news: |_, _, _| true,
+        last_read: |_, _, _| StreamId::MIN,
         is_ready: |entry, _| entry.is_some(),
         least_elements: |_| 1,
         group_demand: |_| None,

@@ -28,6 +28,11 @@ impl State {
         }
     }
 
+    /// The time of the latest delayed flush of database `db` that the cluster has agreed on, even if it is over.
+    pub(crate) fn agreed_flush_ms(&self, db: usize) -> Option<i64> {
+        schedule(&self.cluster.map().settings).into_iter().find(|flush| flush.0 == db).map(|(_, at_ms)| at_ms)
+    }
+
     /// Follows what has changed in the cluster's schedule since the settings `before`. A flush whose time is over may have run.
     pub(crate) fn adopt_flushes(&self, before: Option<&Agreed>, settings: &Agreed) {
         let (earlier, present) = (before.map(schedule).unwrap_or_default(), schedule(settings));

@@ -41,7 +41,7 @@ pub(crate) fn of_command(
 ) -> Option<Ticket> {
     let db = client.db;
     if !command.flags.has(flag::BLOCKING) || (command.inspect.timeout)(args).is_none() {
-        return of_unblocked(state, db, command, args, held);
+        return of_unblocked(state, db, command, args, held, 0);
     }
     let mut keys = 0;
     spec::visit(command, args, &mut |_, _| keys += 1);
@@ -67,14 +67,14 @@ pub(crate) fn of_transaction(
     queue: &[(&Row, OwnedArgs)],
     held: &Held<'_>,
 ) -> Option<Ticket> {
-    queue.iter().find_map(|(row, args)| {
-        let ticket = of_unblocked(state, db, row.command, args.as_args(), held);
+    queue.iter().enumerate().find_map(|(earlier, (row, args))| {
+        let ticket = of_unblocked(state, db, row.command, args.as_args(), held, earlier);
         db = selected(state, row.command, args.as_args()).unwrap_or(db);
         ticket
     })
 }
 
-/// The same for a command that cannot block.
+/// The same for a command that cannot block, and will run after so many `earlier` ones.
 #[inline(never)]
 pub(crate) fn of_unblocked(
     state: &State,
@@ -82,9 +82,11 @@ pub(crate) fn of_unblocked(
     command: &Command,
     args: Args,
     held: &Held<'_>,
+    earlier: usize,
 ) -> Option<Ticket> {
     find_in_keys(state, db, command, args, held, |partition, key| {
-        let spares = |portion| spares(state, partition, (db, key), command, args, portion);
+        let spares =
+            |portion: Portion| spares(state, partition, (db, key), command, args, portion.behind(earlier));
         partition
             .promises
             .with(Some(fingerprint(db, key)), |all| await_last(all, command.may_change(), spares))
@@ -200,7 +202,7 @@ fn step_spares(state: &State, step: &Step, partition: &Partition, print: u64, po
         let mut does = true;
         spec::visit(command, args, &mut |at, _| {
             if let Some(key) = args.get(at).filter(|key| fingerprint(db, key) == print) {
-                does &= spares(state, partition, (db, key), command, args, portion);
+                does &= spares(state, partition, (db, key), command, args, portion.behind(step.work.len()));
             }
         });
         does

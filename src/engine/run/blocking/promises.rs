@@ -166,7 +166,10 @@ pub(super) fn portion(waiter: &Waiter, entry: Option<&Entry>) -> Portion {
     let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
     match (command.group, entry.map(Entry::value)) {
         (Group::Stream, Some(ValueRef::Object(Object::Stream(stream)))) => {
-            Portion::Entries { first: stream.last_id, before: stream.entries_added.saturating_sub(1) }
+            let start = (command.inspect.last_read)(stream, &waiter.keys[0], args).next();
+            let mut unread = start.into_iter().flat_map(|start| stream.range(start, stream.last_id));
+            let first = unread.next().map_or(stream.last_id, |entry| entry.id);
+            Portion::Entries { first, before: i128::from(stream.entries_added) - 1 - unread.count() as i128 }
         }
         (Group::Stream, _) => Portion::Entries { first: StreamId::MIN, before: 0 },
         (Group::List, _) => match command.inspect.part_used.map(|part_used| part_used(args, 1)) {
@@ -192,18 +195,25 @@ pub(crate) fn make(state: &State, partition: &Partition, waiter: &Waiter) -> Opt
     Some(hold)
 }
 
-/// How many elements of the list at `key` are promised to guests that take one each. They count as popped.
+/// How many of the `len` elements of the list at `key` count as popped: those promised to guests, and to this node's clients behind them.
 #[inline]
-pub(crate) fn count_elements(cx: &Cx, key: &[u8]) -> usize {
+pub(crate) fn count_elements(cx: &Cx, key: &[u8], len: usize) -> usize {
     let (db, held) = (cx.keys.db, cx.keys.held());
-    if !behind::may_wait(held) {
+    let Some(partition) = behind::may_wait(held).then(|| partition_of(held, cx.state, db, key)).flatten()
+    else {
+        return 0;
+    };
+    if !partition
+        .promises
+        .with(Some(fingerprint(db, key)), |all| all.flat_map(|it| &it.taker).next().is_some())
+    {
         return 0;
     }
-    let takes_one = |taker: &&Taker| matches!(taker.portion, Portion::Element(_));
-    partition_of(held, cx.state, db, key).map_or(0, |partition| {
-        let print = Some(fingerprint(db, key));
-        partition.promises.with(print, |all| all.flat_map(|promise| &promise.taker).filter(takes_one).count())
-    })
+    let is_due = |waiter: &&Arc<Waiter>| {
+        waiter.guest.as_ref().is_none_or(Guest::has_firm_promise)
+            && matches!(portion(waiter, None), Portion::Element(_))
+    };
+    partition.waiters(db, key).filter(|waiter| !waiter.is_over()).take(len).filter(is_due).count()
 }
 
 /// The `held` partition of `key`.

@@ -44,9 +44,19 @@ pub(crate) enum Portion {
     /// The entries of a stream from `first` on. So many were added `before` it.
     Entries {
         first: StreamId,
-        before: u64,
+        before: i128,
     },
     Other,
+}
+
+impl Portion {
+    /// As it is for a command that is judged before so many `others` of its transaction have run. Each may add an entry.
+    pub(crate) fn behind(self, others: usize) -> Portion {
+        match self {
+            Portion::Entries { first, before } => Portion::Entries { first, before: before - others as i128 },
+            other => other,
+        }
+    }
 }
 
 /// The guest to which something is promised.
@@ -78,14 +88,15 @@ impl Promises {
     }
 
     pub(crate) fn exist(&self) -> bool {
-        self.tidy();
+        self.tidy(None);
         self.may_exist()
     }
 
     pub(crate) fn add(&self, db: usize, key: &[u8], hold: Hold, taker: Option<Taker>) {
-        self.tidy();
+        let print = fingerprint(db, key);
+        self.tidy(Some(print));
         let promise = Promise { hold, taker, is_awaited: Cell::new(false) };
-        self.0.borrow_mut().entry(fingerprint(db, key)).or_default().push_back(promise);
+        self.0.borrow_mut().entry(print).or_default().push_back(promise);
     }
 
     /// Calls `look` with the promises of `key`, or of all keys.
@@ -94,17 +105,27 @@ impl Promises {
         key: Option<u64>,
         look: impl FnOnce(&mut dyn Iterator<Item = &Promise>) -> R,
     ) -> R {
-        self.tidy();
+        self.tidy(key);
         let all = self.0.borrow();
         let wanted = all.range(key.unwrap_or(0)..=key.unwrap_or(u64::MAX));
         look(&mut wanted.flat_map(|(_, promises)| promises).filter(|promise| !promise.hold.is_over()))
     }
 
-    fn tidy(&self) {
-        self.0.borrow_mut().retain(|_, promises| {
+    /// Removes the ended promises of `key`, and of all keys before the first that has one left. Thousands of keys may have some.
+    fn tidy(&self, key: Option<u64>) {
+        let have_ended = |promises: &mut VecDeque<Promise>| {
             while promises.pop_front_if(|promise| promise.hold.is_over()).is_some() {}
-            !promises.is_empty()
-        });
+            promises.is_empty()
+        };
+        let all = &mut *self.0.borrow_mut();
+        if let Some(key) = key.filter(|key| all.get_mut(key).is_some_and(have_ended)) {
+            all.remove(&key);
+        }
+        while let Some(mut first) = all.first_entry()
+            && have_ended(first.get_mut())
+        {
+            first.remove();
+        }
     }
 }
 

@@ -124,11 +124,21 @@ fn that_holds_for_each_way_to_wait_and_to_push() {
         ("BZPOPMIN @ 0", "ZADD @ 1 job", "ZADD @ 1 job"),
         ("XREAD BLOCK 0 STREAMS @ $", "XADD @ 1 job 1", "XADD @ MAXLEN 1 2 job 2"),
         ("XREAD BLOCK 0 STREAMS @ $", "XADD @ 1 job 1", "XADD @ MINID 2 2 job 2"),
+        (
+            "XREAD BLOCK 0 STREAMS @ $",
+            "MULTI; XADD @ 1 job 1; XADD @ 2 job 2; EXEC",
+            "XADD @ MAXLEN 2 3 job 3",
+        ),
+        (
+            "XREAD BLOCK 0 STREAMS @ $",
+            "XADD @ 1 job 1",
+            "MULTI; XADD @ MAXLEN 2 2 job 2; XADD @ MAXLEN 2 3 job 3; EXEC",
+        ),
     ] {
         site.compare("PING", take, give, then);
     }
     let (group, read) = ("XGROUP CREATE @ g $ MKSTREAM", "XREADGROUP GROUP g c BLOCK 0 STREAMS @ >");
-    for then in ["XREADGROUP GROUP g other STREAMS @ >", "XPENDING @ g"] {
+    for then in ["XREADGROUP GROUP g other STREAMS @ >", "XPENDING @ g", "XACK @ g 1"] {
         site.compare(group, read, "XADD @ 1 job 1", then);
     }
 }
