@@ -9,7 +9,7 @@ use crate::process::until_due;
 use crate::state::State;
 use crate::state::pubsub::neighbour::{Neighbour, Opener};
 use crate::state::pubsub::notice;
-use crate::state::pubsub::outbox::Outbox;
+use crate::state::pubsub::outbox::{Batch, Outbox};
 use crate::state::pubsub::upkeep::Upkeep;
 use crate::transport::data::{NOT_UNDERSTOOD, connect, connect_listed, kind};
 use crate::worker::Worker;
@@ -64,12 +64,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     }
 }
 
-/// Delivers the notices for this node's own subscribers.
+/// Delivers what this node passes on to its own subscribers.
 async fn deliver_own(state: Arc<State>) {
     let outbox = &state.audience.own;
     loop {
         let batch = poll_fn(|task| outbox.poll_batch(task)).await;
-        batch.items.iter().for_each(|(_, parcel)| state.deliver_own(&parcel.item));
+        batch.items.iter().for_each(|(_, parcel)| state.deliver_own(parcel));
         outbox.acknowledge(batch.last);
         tokio::task::yield_now().await;
     }
@@ -117,7 +117,7 @@ async fn send(node: Arc<Neighbour>) {
             biased;
             _ = sender.ended() => {}
             () = relinked => {}
-            Err(error) = send_on(&node.outbox, &sender, kind::NOTICES) => {
+            Err(error) = send_on(&node.outbox, &sender, kind::NOTICES, |_| {}) => {
                 sender.close();
                 if matches!(error, CallError::Refused(_) | CallError::TooLarge(_)) {
                     tracing::warn!("messages for node {:016x} are dropped: {error}", node.outbox.node);
@@ -128,17 +128,23 @@ async fn send(node: Arc<Neighbour>) {
     }
 }
 
-/// Sends the items of `outbox` in frames of this `kind`, until that fails.
-pub(super) async fn send_on(outbox: &Outbox, sender: &Sender, kind: u8) -> Result<Infallible, CallError> {
-    // The answer to each batch, its last number and its size.
-    let mut sent: VecDeque<(Reply, u64, usize)> = VecDeque::new();
+/// Sends the items of `outbox` in frames of this `kind`, until that fails. Calls `arrived` with each batch that is acknowledged.
+pub(super) async fn send_on(
+    outbox: &Outbox,
+    sender: &Sender,
+    kind: u8,
+    arrived: impl Fn(&Batch),
+) -> Result<Infallible, CallError> {
+    // Each batch with its answer and its size.
+    let mut sent: VecDeque<(Reply, Batch, usize)> = VecDeque::new();
     let mut sent_bytes = 0;
     poll_fn(|task| {
         loop {
-            while let Some((reply, last, bytes)) = sent.front_mut()
+            while let Some((reply, batch, bytes)) = sent.front_mut()
                 && Pin::new(reply).poll(task)?.is_ready()
             {
-                outbox.acknowledge(*last);
+                arrived(batch);
+                outbox.acknowledge(batch.last);
                 sent_bytes -= *bytes;
                 sent.pop_front();
             }
@@ -146,10 +152,9 @@ pub(super) async fn send_on(outbox: &Outbox, sender: &Sender, kind: u8) -> Resul
                 return Poll::Pending;
             }
             let batch = ready!(outbox.poll_batch(task));
-            let items = Vec::from_iter(batch.items.iter().map(|(number, parcel)| (*number, &parcel.item)));
-            let payload = crate::memory::aside(|| notice::encode_items(&items));
+            let payload = crate::memory::aside(|| notice::encode_items(&batch.items));
             let bytes = payload.len();
-            sent.push_back((sender.force_request(kind, payload.into(), false)?, batch.last, bytes));
+            sent.push_back((sender.force_request(kind, payload.into(), false)?, batch, bytes));
             sent_bytes += bytes;
         }
     })

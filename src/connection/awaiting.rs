@@ -71,6 +71,9 @@ impl Connection {
         }
         let held = Duration::from_millis(std::mem::take(&mut self.held_ms).into());
         let mut until = Instant::now() + (REQUEST_TIMEOUT - held);
+        if self.flight.is_none() && !self.client.pipeline.forwarded.is_empty() {
+            self.await_releases(until).await;
+        }
         let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
         // Reads that this node cannot confirm are forwarded in a further round.
         loop {

@@ -11,13 +11,21 @@ use crate::worker::mail;
 use crate::worker::patience;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// How long the reply to UNSUBSCRIBE waits for other nodes.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Connection {
+    /// Waits until its forwarded requests [overtake no release](crate::state::State::releases_ahead), at most `until` their deadline.
+    pub(super) async fn await_releases(&self, until: Instant) {
+        let state = &self.worker.state;
+        if let Some(mut releases) = state.releases_ahead() {
+            Box::pin(patience::await_until(&state.cluster, until, poll_fn(|task| releases.poll(task)))).await;
+        }
+    }
+
     /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {

@@ -64,6 +64,7 @@ impl Flight {
     pub(crate) fn takes(worker: &Worker, client: &Client) -> bool {
         let requests = &client.pipeline.forwarded;
         worker.state.cluster.is_settled()
+            && worker.state.releases_ahead().is_none()
             && requests.iter().all(|request| is_plain(&worker.state, request))
             && run::sendable(&worker.state, requests) == requests.len()
     }

@@ -28,6 +28,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::mpsc::UnboundedSender;
 
 /// Admits a data link that a peer has opened, and has the worker that it is meant for serve it.
 pub(crate) async fn receive(
@@ -64,7 +65,8 @@ pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
     let linked = Rc::new(worker.state.cluster.awaited.link(link.peer().incarnation));
-    let receiver = Receiver { worker, node, peer: Rc::clone(&peer), applier, linked: Rc::clone(&linked) };
+    let receiver =
+        Receiver { worker, node, peer: Rc::clone(&peer), applier, linked: Rc::clone(&linked), uplink: None };
     spawn_local(async move {
         let end = link.run_with(receiver).await;
         tracing::debug!("a link with node {node:016x} has ended: {end}");
@@ -80,6 +82,8 @@ struct Receiver {
     peer: Rc<RefCell<Peer>>,
     applier: Rc<Applier>,
     linked: Rc<Linked>,
+    /// Takes the frames of the other node's uplink, once there has been one.
+    uplink: Option<UnboundedSender<Frame>>,
 }
 
 impl Handler for Receiver {
@@ -96,7 +100,11 @@ impl Handler for Receiver {
             kind::DEMAND => gathering::learn(&self.worker.state, &frame.payload),
             kind::AWAITED => awaited::learn(&self.worker.state, &frame.payload),
             kind::NOTICES => subscriptions::take(&self.worker.state, sender, &frame, Opener::Neighbour),
-            kind::UPLINK => uplink::relay(&self.worker.state, sender, &frame),
+            kind::UPLINK => {
+                let begin = || uplink::receive(Rc::clone(&self.worker), sender.clone());
+                // The task ends only after it has closed the link.
+                let _ = self.uplink.get_or_insert_with(begin).send(frame);
+            }
             kind::SURVEY => {
                 spawn_local(survey::asked(Rc::clone(&self.worker), sender.clone(), frame));
             }

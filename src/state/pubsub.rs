@@ -11,13 +11,15 @@
 //! | `audience.rs`, `remote_subscribers.rs`, `census.rs` | know the subscriptions of all nodes |
 //! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
 //! | `outbox.rs` | keeps them for a node until it has them |
+//! | `hub.rs`, `relay.rs` | pass them through one node, which gives them their order, and drop duplicates |
 //! | `neighbour.rs`, `upkeep.rs` | take in what a node sends, and give up one that is gone |
-//! | `listing.rs`, `relay.rs` | make gateways neighbours of the members, and pass on what gateways publish |
+//! | `listing.rs` | makes gateways neighbours of the members |
 //! | `order.rs`, `delivery.rs` | put notices in order, and close the subscribers that may have missed one |
 
 pub(crate) mod audience;
 pub(crate) mod census;
 mod delivery;
+pub(crate) mod hub;
 mod listing;
 pub(crate) mod neighbour;
 pub(crate) mod notice;
@@ -69,8 +71,7 @@ pub(crate) struct PubSub {
     of_cache_ports: AtomicUsize,
     /// The same for `sentinel-port`. These receive no published messages.
     of_sentinels: AtomicUsize,
-    /// The names whose subscribers have changed since [`PubSub::take_changed`]. It is locked throughout a change, so that it
-    /// agrees with the counts.
+    /// The names whose subscribers have changed since [`PubSub::take_changed`].
     changed: Mutex<Names>,
     /// Locked while a message is sent, by channel: all receivers get the messages of a channel in the same order.
     sending: [Mutex<()>; 32],
@@ -208,12 +209,9 @@ impl PubSub {
         self.for_events.fetch_sub(usize::from(hears_events(kind, name)), Ordering::Relaxed);
     }
 
-    /// Takes the names whose subscribers have changed. The flag is true if some subscription that receives published messages
-    /// is surely older than these changes.
-    fn take_changed(&self) -> (Names, bool) {
-        let mut changed = self.changed.lock();
-        let has_older = self.ordinary_len() > changed.len();
-        (std::mem::take(&mut changed), has_older)
+    /// Takes the names whose subscribers have changed.
+    fn take_changed(&self) -> Names {
+        std::mem::take(&mut self.changed.lock())
     }
 
     /// Whether any subscription may receive keyspace events.
@@ -366,11 +364,6 @@ impl PubSub {
             Kind::Shard => self.shards.read().len(),
             Kind::Pattern => self.patterns.read().len(),
         }
-    }
-
-    /// The number of subscriptions, apart from those of Sentinel's clients, of which other nodes are not told.
-    fn ordinary_len(&self) -> usize {
-        self.count.load(Ordering::Relaxed).saturating_sub(self.of_sentinels.load(Ordering::Relaxed))
     }
 
     /// Whether there are no subscriptions.

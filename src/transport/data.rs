@@ -59,7 +59,7 @@ pub mod kind {
     pub const SYNC_LOG: u8 = 0x64;
     /// Subscriptions, messages and invalidations; answered once they are taken in. See `broadcast/subscriptions.rs`.
     pub const NOTICES: u8 = 0xd0;
-    /// Releases for the receiver to pass on; answered once the subscribers' nodes have them. See `broadcast/uplink.rs`.
+    /// Notices and releases for the hub to pass on; answered once the subscribers' nodes have them. See `broadcast/uplink.rs`.
     pub(crate) const UPLINK: u8 = 0xd1;
     /// Answered once the settings of the given version of the map are applied.
     pub const SETTLED: u8 = 0x45;

@@ -3,6 +3,7 @@
 //! - No message arrives twice, and none that was refused.
 //! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
+//! - All subscribers get their common messages in the same order, also across channels.
 
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
@@ -15,38 +16,54 @@ use std::rc::Rc;
 const PAUSE_MS: u64 = 150;
 /// A pipeline that takes less than this keeps the order of its messages, even if a node's clock is fast.
 const ORDERED_WITHIN: u64 = 2500 * MS;
-const SCRIPT: &str = "redis.call('INCR',KEYS[1]) return redis.call('PUBLISH','news',ARGV[1])";
+const SCRIPT: &str = "redis.call('INCR',KEYS[1]) return redis.call('PUBLISH',ARGV[1],ARGV[2])";
+const CHANNELS: [&str; 2] = ["news", "notes"];
 
 #[derive(Default)]
 pub struct Messages {
     published: BTreeMap<u64, Message>,
-    /// Each with the time at which its subscription was confirmed.
-    subscribers: Vec<(Session, u64)>,
+    subscribers: Vec<Subscriber>,
+}
+
+struct Subscriber {
+    session: Session,
+    channels: &'static [&'static str],
+    confirmed: u64,
 }
 
 struct Message {
+    channel: &'static str,
     /// The key of its transaction or script, if that was acknowledged. The messages of one key keep their order in any case.
     key: Option<String>,
     /// Its connection, if it has to keep its order.
     publisher: Option<usize>,
+    /// When its pipeline was sent, and when that ended.
     sent: u64,
+    ended: u64,
     said: Said,
 }
 
 pub fn begin(w: &mut World) {
-    for round in [subscribe, subscribe, subscribe, connect, connect] {
+    for round in [subscribe, subscribe, subscribe, connect, connect, connect] {
         sessions::go_on(w, PAUSE_MS, round);
     }
 }
 
 fn subscribe(w: &mut World, session: Session) {
-    sessions::send(w, session, vec!["HELLO 3".into(), "SUBSCRIBE news".into()], |w, (session, replies)| {
-        if !replies.are_complete() {
-            return sessions::go_on(w, PAUSE_MS, subscribe);
-        }
-        w.messages.subscribers.push((session.clone(), w.now));
-        listen(w, session);
-    });
+    let channels = [&CHANNELS[..], &CHANNELS[..], &CHANNELS[..1], &CHANNELS[1..]][w.rng.usize(..4)];
+    let lines = channels.iter().map(|channel| format!("SUBSCRIBE {channel}"));
+    sessions::send(
+        w,
+        session,
+        ["HELLO 3".into()].into_iter().chain(lines).collect(),
+        move |w, (session, replies)| {
+            if !replies.are_complete() {
+                return sessions::go_on(w, PAUSE_MS, subscribe);
+            }
+            w.messages.subscribers.push(Subscriber { session: session.clone(), channels, confirmed: w.now });
+            listen(w, session);
+        },
+    );
 }
 
 fn listen(w: &mut World, session: Session) {
@@ -64,22 +81,23 @@ fn connect(w: &mut World, session: Session) {
 
 fn publish(w: &mut World, session: Session, publisher: usize) {
     let mut lines = Vec::new();
-    // Each message, the index of the reply that acknowledges it, and the key that is written together with it.
+    // Each message, its channel, the index of the reply that acknowledges it, and the key that is written together with it.
     let mut messages = Vec::new();
     for _ in 0..w.rng.usize(1..6) {
-        let message = new_element(w);
+        let (message, channel) = (new_element(w), CHANNELS[w.rng.usize(..2)]);
         let [key, other] =
             [(); 2].map(|()| 4 * publisher + w.rng.usize(..4)).map(|nth| name(w, "topic", nth));
         let request = match w.rng.u32(..5) {
-            0 => format!("PUBLISH news {message}"),
-            1 => format!("INCR {key};PUBLISH news {message}"),
-            2 => format!("MULTI;INCR {key};PUBLISH news {message};EXEC"),
-            3 => format!("MULTI;INCR {key};INCR {other};PUBLISH news {message};EXEC"),
-            _ => format!("EVAL {} 1 {key} {message}", sessions::as_word(SCRIPT)),
+            0 => format!("PUBLISH {channel} {message}"),
+            1 => format!("INCR {key};PUBLISH {channel} {message}"),
+            2 => format!("MULTI;INCR {key};PUBLISH {channel} {message};EXEC"),
+            3 => format!("MULTI;INCR {key};INCR {other};PUBLISH {channel} {message};EXEC"),
+            _ => format!("EVAL {} 1 {key} {channel} {message}", sessions::as_word(SCRIPT)),
         };
         lines.extend(request.split(';').map(String::from));
         messages.push((
             message,
+            channel,
             lines.len() - 1,
             (request.starts_with("MULTI") || request.starts_with("EVAL")).then_some(key),
         ));
@@ -89,11 +107,17 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
     sessions::send(w, session, lines, move |w, (session, replies)| {
         let was_up = w.group.was_up_since(id, version);
         let is_ordered = was_up && replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
-        for (number, nth, key) in messages {
+        for (number, channel, nth, key) in messages {
             let said = replies.all[nth].clone();
             let key = key.filter(|_| matches!(said, Said::Reply(_)));
-            let message =
-                Message { key, publisher: is_ordered.then_some(publisher), sent: replies.sent, said };
+            let message = Message {
+                channel,
+                key,
+                publisher: is_ordered.then_some(publisher),
+                sent: replies.sent,
+                ended: w.now,
+                said,
+            };
             w.messages.published.insert(number, message);
         }
         if is_ordered && w.chance(90) {
@@ -107,7 +131,8 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
 /// Checks what the subscribers have heard, once all publishers have their replies.
 pub fn check(w: &mut World) {
     let Messages { published, subscribers } = std::mem::take(&mut w.messages);
-    for (session, since) in subscribers {
+    check_agreement(&published, &subscribers);
+    for Subscriber { session, channels, confirmed } in subscribers {
         let at = session.node();
         let mut heard = BTreeSet::new();
         let mut latest = BTreeMap::new();
@@ -127,10 +152,32 @@ pub fn check(w: &mut World) {
             // A subscriber that was closed may lack the last messages, but none before a later one of their publisher.
             let is_followed =
                 message.publisher.is_some_and(|publisher| latest.get(&publisher) > Some(number));
-            let is_due = message.sent > since
+            let is_due = message.sent > confirmed
+                && channels.contains(&message.channel)
                 && matches!(message.said, Said::Reply(_))
                 && (session.is_open(w) || is_followed);
             assert!(!is_due || heard.contains(number), "message {number} is missing at n{at}");
+        }
+    }
+}
+
+/// Checks that any two `subscribers` have heard their common messages in the same order.
+fn check_agreement(published: &BTreeMap<u64, Message>, subscribers: &[Subscriber]) {
+    let heard = |subscriber: &Subscriber| {
+        // A node that begins to listen lacks the held notices of the pipelines that are under way, which hold others up elsewhere.
+        let earlier = published.values().filter(|message| message.sent <= subscriber.confirmed);
+        let since = earlier.map(|message| message.ended).fold(subscriber.confirmed, u64::max);
+        let pushes = &subscriber.session.socket.borrow().pushes;
+        let numbers = pushes.iter().map(|(_, push)| crate::lists::element(&push.items()[2]));
+        (subscriber.session.node(), Vec::from_iter(numbers.filter(|number| published[number].sent > since)))
+    };
+    let all = Vec::from_iter(subscribers.iter().map(heard));
+    for (nth, (at, ours)) in all.iter().enumerate() {
+        let places = BTreeMap::from_iter(ours.iter().zip(0..));
+        for (other, theirs) in &all[..nth] {
+            let common = Vec::from_iter(theirs.iter().filter(|number| places.contains_key(number)));
+            let swapped = common.windows(2).find(|pair| places[pair[0]] > places[pair[1]]);
+            assert!(swapped.is_none(), "n{other} and n{at} disagree on the order of {swapped:?}");
         }
     }
 }

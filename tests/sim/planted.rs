@@ -81,6 +81,8 @@ pub enum Fault {
     TracksNothing,
     /// The messages of a forwarded request do not wait for those of earlier ones.
     HoldsNoMessages,
+    /// Each node sends its messages straight to the subscribers' nodes, as beside a member of 0.4.0.
+    HasNoHub,
     /// A replica skips the entries of flushes.
     MissesFlushes,
     /// A former primary that catches up does not name the keys of its writes that nobody else has got.
@@ -100,7 +102,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 35] = [
+const FAULTS: [(Fault, &[&str]); 36] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
@@ -135,6 +137,7 @@ const FAULTS: [(Fault, &[&str]); 35] = [
     (Fault::IgnoresUsers, &["denied"]),
     (Fault::TracksNothing, &["keeps a stale", "would miss its own write"]),
     (Fault::HoldsNoMessages, &["has overtaken"]),
+    (Fault::HasNoHub, &["disagree on the order"]),
     (Fault::MissesFlushes, &["copies differ", "no order explains"]),
 ];
 
@@ -317,7 +320,9 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         }
         Fault::OutstaysItsReadLease => Setting { copies: 2, ..crate::local_reads::setting(seed) },
         Fault::OvertakesRefused | Fault::IgnoresUsers => Setting::with_workload(seed, Workload::Pipelines),
-        Fault::TracksNothing | Fault::HoldsNoMessages => Setting::with_workload(seed, Workload::Messages),
+        Fault::TracksNothing | Fault::HoldsNoMessages | Fault::HasNoHub => {
+            Setting::with_workload(seed, Workload::Messages)
+        }
         Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
             crate::catching_up::setting(seed)
         }

@@ -35,8 +35,10 @@ impl Scene {
         scene
     }
 
-    /// Sends a pipeline with a transaction for each of the `messages`, which writes the key with this `suffix`.
+    /// Sends a pipeline with a transaction for each of the `messages`, which writes the key with this `suffix`, once the last one
+    /// is answered.
     fn publish(&mut self, suffix: &str, messages: &[u64]) {
+        self.w.run_while(|w| w.sessions.open().find(|line| *line == "MULTI").map(String::from));
         let write = format!("INCR {}{suffix}", self.key);
         let lines =
             |message| ["MULTI".into(), write.clone(), format!("PUBLISH news {message}"), "EXEC".into()];

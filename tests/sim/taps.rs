@@ -2,7 +2,7 @@
 //! changes them for planted bugs.
 
 use crate::network::ConnId;
-use crate::planted;
+use crate::planted::{self, Fault};
 use crate::ways::Way;
 use crate::world::World;
 use crate::{ambushes, checks, faults, links};
@@ -79,6 +79,11 @@ fn is_answer(frame: &Frame) -> bool {
 pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Frame> {
     match frame.kind {
         kind::TWO_PHASE => Vec::from_iter(ask_arrives(w, at, conn, frame)),
+        // The last byte says that the sender knows of the hub.
+        kind::NOTICES if w.setting.planted == Some(Fault::HasNoHub) => {
+            let payload = [&frame.payload[..frame.payload.len() - 1], &[0]].concat();
+            vec![Frame { payload: payload.into(), ..frame }]
+        }
         kind::FORWARD => {
             let (header, request) = RequestHeader::read(&frame.payload).expect("a header");
             Vec::from_iter(request_arrives(w, at, conn, frame.id, header, request))

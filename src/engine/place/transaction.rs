@@ -42,6 +42,13 @@ pub(crate) fn forward_transaction(
     {
         return Some(Flow::Contended);
     }
+    // As in `messages.rs`, its subscriptions cannot change before its earlier messages have arrived.
+    if !is_peer
+        && context.client.has_messages_on_their_way()
+        && queued(multi).any(|(row, _)| row.is(Fact::Subscribes))
+    {
+        return Some(Flow::Contended);
+    }
     let wave = match when(context, multi, held) {
         When::Now => None,
         When::InWave(wave) => Some(wave),

@@ -220,15 +220,18 @@ impl Client {
 pub(crate) fn publish(state: &State, client: &mut Client, messages: Vec<Message>) {
     // A subscriber may leave as soon as it has the message, so a member has to count the receivers before that.
     let is_first = !client.has_unreleased() && client.conditions.waits.is_empty() && !state.uses_uplink();
-    send(state, client, messages, is_first || client.is_peer());
+    send(state, client, messages, (is_first || client.is_peer()).then_some(State::release));
 }
 
-/// [`publish`] for a transaction that is about to change its own subscriptions, and so cannot wait for replicas.
+/// [`publish`] for a transaction that is about to change its own subscriptions, and so cannot wait for replicas or the hub.
 pub(crate) fn publish_now(state: &State, client: &mut Client, messages: Vec<Message>) {
-    send(state, client, messages, !client.has_unreleased());
+    send(state, client, messages, (!client.has_unreleased()).then_some(State::release_now));
 }
 
-fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once: bool) {
+type Release = fn(&State, u64, Vec<ReleasedRequest>, &Targets) -> Arrivals;
+
+/// Releases `messages` in the way `at_once`, or else at the end of the batch.
+fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once: Option<Release>) {
     let mut targets = Targets::default();
     if !state.audience.knows_members() && !messages.is_empty() && !client.is_peer() {
         client.await_interest(Interest::More);
@@ -239,8 +242,8 @@ fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once:
         return;
     }
     let step = ReleasedRequest { messages, ..ReleasedRequest::default() };
-    if at_once {
-        let arrivals = state.release(client.shared.id, vec![step], &targets);
+    if let Some(release) = at_once {
+        let arrivals = release(state, client.shared.id, vec![step], &targets);
         client.conditions.waits.add_arrivals(&arrivals);
     } else {
         client.add_step(step, &targets);

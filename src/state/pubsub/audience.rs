@@ -4,14 +4,11 @@
 //! is down. So a node relies on what it knows of another only if that has answered a probe under its present lease, and
 //! otherwise sends it everything.
 //!
-//! Nobody awaits a release at a node that has no subscribers. So the first subscription of a node is confirmed only when the
-//! releases that are on their way to it have arrived. They would otherwise disturb the order of later messages.
-//!
-//! A listed gateway tells the members its subscriptions, but is told none: its own messages go through its uplink (`relay.rs`).
+//! A listed gateway tells the members its subscriptions, but is told none: the hub finds the nodes for its messages (`hub.rs`).
 
 use super::Kind;
 use super::neighbour::Neighbour;
-use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest};
+use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::Sequencer;
 use super::outbox::{Arrivals, Outbox, Targets};
 use super::relay::Uplinks;
@@ -39,10 +36,12 @@ const ITEM_BYTES: usize = 64 << 10;
 /// A node's part in the pub/sub of its cluster.
 #[derive(Default)]
 pub(crate) struct Audience {
-    /// The notices for this node's own subscribers.
+    /// What this node has for its own subscribers, as the hub.
     pub(crate) own: Arc<Outbox>,
-    /// What a member is to pass on for this node, if that [uses it](State::uses_uplink).
+    /// The notices and releases of this node, on their way to the hub.
     pub(crate) uplink: Arc<Outbox>,
+    /// The number of the last release in it that no reply has waited for.
+    unawaited: AtomicU64,
     pub(super) uplinks: Mutex<Uplinks>,
     /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
     pub(super) lacks_gateways: AtomicBool,
@@ -56,7 +55,7 @@ pub(crate) struct Audience {
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
     prefixes: Mutex<Vec<Vec<u8>>>,
-    /// Grows whenever this node may have got [in touch](State::is_in_touch), or a [fence](Neighbour::send_fence) is answered.
+    /// Grows whenever this node may have got [in touch](State::is_in_touch).
     pub(crate) contacts: EventCount,
     /// The last lease epoch in which this node has been in touch.
     pub(super) checked_epoch: AtomicU64,
@@ -70,7 +69,7 @@ pub(crate) struct Audience {
 impl Audience {
     /// For a node with so many `workers`.
     pub(crate) fn new(workers: usize) -> Audience {
-        let uplink = Arc::new(Outbox::new(gateways::ALL));
+        let uplink = Arc::new(Outbox::uplink());
         Audience { neighbours: ReadMostly::new(workers), uplink, ..Audience::default() }
     }
 
@@ -128,19 +127,21 @@ impl State {
         let mut targets = Targets::default();
         nodes.iter().filter_map(|node| self.outbox_of(*node)).for_each(|outbox| targets.add(&outbox));
         if nodes.contains(&gateways::ALL) {
-            if !self.pubsub.is_empty() {
-                targets.add(&self.audience.own);
-            }
-            let may_hear =
-                |node: &&Arc<Neighbour>| node.may_have_subscribers(self) && node.outbox.takes_news();
-            self.audience
-                .neighbours
-                .read()
-                .iter()
-                .filter(may_hear)
-                .for_each(|node| targets.add(&node.outbox));
+            self.add_listeners(&mut targets);
         }
         targets
+    }
+
+    /// Adds all nodes that may have a subscriber to the `targets`.
+    pub(crate) fn add_listeners(&self, targets: &mut Targets) {
+        if !self.pubsub.is_empty() {
+            targets.add(&self.audience.own);
+        }
+        for node in self.audience.neighbours.read().iter() {
+            if node.may_have_subscribers(self) && node.outbox.takes_news() {
+                targets.add(&node.outbox);
+            }
+        }
     }
 
     /// See [`Neighbour::reader`].
@@ -164,7 +165,7 @@ impl State {
         )
     }
 
-    /// Whether this node can publish: it knows all subscriptions, or leaves that to a relay.
+    /// Whether this node can publish: it knows all subscriptions, or leaves that to the hub.
     pub(crate) fn is_in_touch(&self) -> bool {
         self.uses_uplink() || self.has_heard_all()
     }
@@ -248,40 +249,51 @@ impl State {
 
     /// Has all nodes deliver the `steps` of the connection `client`. Their messages are for the `targets`.
     pub(crate) fn release(&self, client: u64, steps: Vec<ReleasedRequest>, targets: &Targets) -> Arrivals {
+        self.submit(client, steps, self.route_to(targets))
+    }
+
+    /// [`State::release`] for mere messages that this node's subscribers must have now, whatever place the hub gives them.
+    pub(crate) fn release_now(
+        &self,
+        client: u64,
+        steps: Vec<ReleasedRequest>,
+        targets: &Targets,
+    ) -> Arrivals {
         self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
-        let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
-        let uplink = &self.audience.uplink;
-        if !self.uses_uplink() && !targets.contains(uplink) {
-            let parcel = Parcel::new(Item::Release(client, steps, 0));
-            return self.pass_on(&parcel, targets, ends_holds, self.cluster.me());
+        self.submit(client, steps, Route { returns: false, ..self.route_to(targets) })
+    }
+
+    fn route_to(&self, targets: &Targets) -> Route {
+        // Without a lease, this node may not know all nodes with subscribers.
+        let knows_all = !self.uses_uplink() && self.cluster.has_lease();
+        Route::new(targets.addresses(self.cluster.me()).filter(|_| knows_all))
+    }
+
+    fn submit(&self, client: u64, steps: Vec<ReleasedRequest>, route: Route) -> Arrivals {
+        let (audience, mut arrivals) = (&self.audience, Arrivals::default());
+        let may_be_heard = steps.iter().any(|step| !step.messages.is_empty())
+            || self.has_subscribers()
+            || audience.any(|node| !node.is_current(self));
+        let number =
+            audience.uplink.submit(Parcel::routed(Item::Release(client, steps), route), Waits::default());
+        if may_be_heard {
+            arrivals.add(&audience.uplink, number);
+        } else {
+            audience.unawaited.fetch_max(number, Ordering::AcqRel);
         }
-        let mut arrivals = Arrivals::default();
-        uplink.open();
-        arrivals.add(uplink, uplink.tell(Item::Release(client, steps, crate::state::unix_ms())));
         arrivals
     }
 
-    /// Sends the `parcel` with a release of the node `origin` to its `targets`, and to all others that may hold notices if it `ends_holds`.
-    pub(super) fn pass_on(
-        &self,
-        parcel: &Arc<Parcel>,
-        targets: &Targets,
-        ends_holds: bool,
-        origin: NodeId,
-    ) -> Arrivals {
-        let mut arrivals = Arrivals::default();
-        for node in self.audience.neighbours.read().iter().filter(|node| node.outbox.node != origin) {
-            let is_target = targets.contains(&node.outbox);
-            // The node of a key may know of a subscription before this one does.
-            if is_target || (ends_holds && node.outbox.is_open()) {
-                let number = node.outbox.push(Arc::clone(parcel), Waits::default());
-                // It is awaited wherever a subscriber may be, or the connection's next messages could overtake it.
-                if is_target || node.may_have_subscribers(self) {
-                    arrivals.add(&node.outbox, number);
-                }
-            }
-        }
-        arrivals
+    /// The releases that have to arrive before this node forwards another request. Nobody waits for a release while there is no
+    /// subscriber. The first one could hear a later request of the same connection first, whose notice comes from another node.
+    #[inline]
+    pub(crate) fn releases_ahead(&self) -> Option<Arrivals> {
+        let (uplink, number) = (&self.audience.uplink, self.audience.unawaited.load(Ordering::Acquire));
+        (number != 0 && uplink.done() < number && self.has_subscribers()).then(|| {
+            let mut arrivals = Arrivals::default();
+            arrivals.add(uplink, number);
+            arrivals
+        })
     }
 
     /// Sends a message that belongs to no write, and that no reply waits for.
@@ -303,7 +315,6 @@ impl State {
         let parcel = Parcel::new(Item::Release(
             0,
             vec![ReleasedRequest { messages: vec![message], ..ReleasedRequest::default() }],
-            0,
         ));
         for node in self.audience.neighbours.read().iter().filter(|node| chosen(node.outbox.node)) {
             node.outbox.push(Arc::clone(&parcel), Waits::default());
@@ -314,20 +325,14 @@ impl State {
     pub(crate) fn note_interest(&self) {
         let mut known = self.audience.prefixes.lock();
         let (nodes, mut batch) = (self.audience.reachable_members(), Subscriptions::default());
-        let (changed, has_older) = self.pubsub.take_changed();
+        let changed = self.pubsub.take_changed();
         if nodes.is_empty() {
             return;
         }
-        let mut tells_any = false;
         for (kind, name) in changed {
-            let count = self.pubsub.listeners(kind, &name);
-            tells_any |= count > 0;
-            batch.add(&nodes, kind, &name, count);
+            batch.add(&nodes, kind, &name, self.pubsub.listeners(kind, &name));
         }
         batch.send(&nodes);
-        if tells_any && !has_older {
-            nodes.iter().for_each(|node| node.send_fence());
-        }
         let prefixes = self.tracking.own_prefixes();
         if *known != prefixes {
             tell_interest(&nodes, Item::Prefixes(prefixes.clone()));
@@ -371,7 +376,7 @@ impl State {
     }
 
     /// What has to arrive before the other nodes know all that they have been told of subscriptions. `None` until this node is in
-    /// touch with all that are up, and they have answered its [fences](Neighbour::send_fence).
+    /// touch with all that are up.
     pub(crate) fn interest_on_its_way(&self) -> Option<Arrivals> {
         let (map, mut arrivals) = (self.cluster.map(), Arrivals::default());
         if self.cluster.is_gateway() && !self.has_listeners() && !self.is_up() {
@@ -382,7 +387,7 @@ impl State {
             return None;
         }
         for node in self.audience.neighbours.read().iter() {
-            if self.awaits(node) && !node.has_answered_all(self) {
+            if self.awaits(node) && !(node.outbox.is_open() && node.is_current(self)) {
                 return None;
             }
             arrivals.add(&node.outbox, node.interest.load(Ordering::Acquire));
@@ -424,9 +429,7 @@ fn tell_interest(nodes: &[Arc<Neighbour>], item: Item) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::clients::ClientShared;
-    use crate::state::pubsub::PubSub;
-    use crate::state::pubsub::notice::FENCE;
+    use crate::state::pubsub::notice::Items;
 
     fn add_neighbour(state: &State) -> Arc<Neighbour> {
         let node = Arc::new(Neighbour::new(7));
@@ -436,44 +439,22 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_awaited_at_each_node_that_may_have_a_subscriber() {
+    fn a_release_is_awaited_as_soon_as_any_node_may_have_a_subscriber() {
         let state = State::new(Default::default(), 1, Default::default());
         let node = add_neighbour(&state);
+        let receive = |number, item| {
+            node.receive(&state, 0, Items { all: vec![(number, item, Route::default())], knows_hub: true })
+        };
         let is_awaited = || {
             let step = ReleasedRequest { holds: vec![1], ..ReleasedRequest::default() };
             !state.release(1, vec![step], &Targets::default()).are_done()
         };
         assert!(is_awaited(), "its subscriptions are not known");
-        node.receive(&state, 0, vec![(1, Item::Echo(state.cluster.lease_epoch()))]);
-        assert!(!is_awaited(), "it is known to have none");
-        let counts = vec![(Kind::Channel, ByteBuf::from("news"), 1)];
-        node.receive(&state, 0, vec![(2, Item::Subscribers(counts))]);
-        assert!(is_awaited(), "it has one");
-    }
-
-    #[test]
-    fn only_a_first_subscription_waits_for_a_fence() {
-        let state = State::new(Default::default(), 1, Default::default());
-        let (node, client) = (add_neighbour(&state), state.clients.add(String::new(), String::new(), 0));
-        let awaits_fence_after = |change: fn(&PubSub, Kind, &[u8], &Arc<ClientShared>), name: &str| {
-            change(&state.pubsub, Kind::Channel, name.as_bytes(), &client);
-            state.note_interest();
-            node.awaits_fence()
-        };
-        let echo = |item, fence| node.receive(&state, 0, vec![(item, Item::Echo(FENCE | fence))]);
-        assert!(awaits_fence_after(PubSub::subscribe, "first"));
-        echo(1, 1);
-        assert!(!awaits_fence_after(PubSub::subscribe, "second"));
-        assert!(!awaits_fence_after(PubSub::unsubscribe, "first"));
-        assert!(!awaits_fence_after(PubSub::unsubscribe, "second"));
-        assert!(awaits_fence_after(PubSub::subscribe, "third"));
-
-        // The fence is dropped with the outbox, and another one takes its place.
-        node.outbox.close();
-        state.open_to(&node);
-        echo(2, 2);
-        assert!(node.awaits_fence());
-        echo(3, 3);
-        assert!(!node.awaits_fence());
+        receive(1, Item::Echo(state.cluster.lease_epoch()));
+        assert!(!is_awaited() && state.releases_ahead().is_none(), "it is known to have none");
+        receive(2, Item::Subscribers(vec![(Kind::Channel, ByteBuf::from("news"), 1)]));
+        assert!(is_awaited() && state.releases_ahead().is_some(), "it has one");
+        state.audience.uplink.acknowledge(2);
+        assert!(state.releases_ahead().is_none());
     }
 }

@@ -8,7 +8,7 @@
 //! all members, so that no message follows a gap. This check does not cover a loading node, which has no lease. All nodes close
 //! their subscribers when the last copy of a partition is lost, as nobody is left to send its notices.
 
-use super::notice::{Cause, Item, Message, Notice, Publisher, ReleasedRequest};
+use super::notice::{Absentee, Cause, Item, Message, Notice, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::{Deliver, Sequencer};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
@@ -17,15 +17,15 @@ use crate::state::State;
 use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::events::key_in_text;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
+use crate::state::replication::Waits;
 use std::sync::atomic::Ordering;
 
 impl State {
-    /// Takes in an item of this node's own outbox.
-    pub(crate) fn deliver_own(&self, item: &Item) {
-        match item {
-            Item::Notice(notice) => self.deliver_notice(notice),
-            Item::Begin { has_missed: true } => self.close_subscribers(),
-            _ => {}
+    /// Takes in a parcel of this node's own outbox.
+    pub(crate) fn deliver_own(&self, parcel: &Parcel) {
+        match &parcel.item {
+            Item::Begin { has_missed: true } | Item::MarkedDown => self.close_subscribers(),
+            item => self.deliver_once(item, &parcel.route),
         }
     }
 
@@ -41,7 +41,7 @@ impl State {
                 order.take(notice, publisher, self.cluster.now_ns(), deliver);
             }
             if let Some(publisher) = publisher.filter(|_| notice.hold.is_some()) {
-                order.release_if_orphaned(publisher, is_gone, self.cluster.me(), deliver);
+                order.check_orphan(publisher, is_gone);
             }
         });
     }
@@ -49,27 +49,36 @@ impl State {
     /// Delivers the `steps` of `publisher` in their turn.
     pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[ReleasedRequest]) {
         if self.audience.is_holding.load(Ordering::Acquire) {
-            self.with_order(|order, deliver| order.release(publisher, steps, self.cluster.me(), deliver));
+            self.with_order(|order, deliver| order.release(publisher, steps, deliver));
         } else {
             steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(message));
         }
     }
 
-    /// See [`Sequencer::release_overdue`].
-    pub(super) fn release_overdue(&self, is_overdue: impl Fn(u64) -> bool) {
-        self.with_order(|order, deliver| order.release_overdue(is_overdue, self.cluster.me(), deliver));
+    /// See [`Sequencer::release_abandoned`].
+    pub(super) fn deliver_abandoned(&self, absentee: Absentee, steps: &[ReleasedRequest]) {
+        self.with_order(|order, deliver| order.release_abandoned(absentee, steps, deliver));
     }
 
-    /// Releases the notices of the clients of `node`, which is gone.
+    /// Has the notices released that have been held for more than `limit_ns`.
+    pub(super) fn release_overdue(&self, limit_ns: u64) {
+        self.with_order(|order, _| order.check_overdue(self.cluster.now_ns(), limit_ns));
+    }
+
+    /// Has the notices released that are held for the clients of `node`, which is gone.
     pub(super) fn release_orphans_of(&self, node: NodeId) {
-        self.with_order(|order, deliver| {
-            order.release_orphans(|it| it.node == node, self.cluster.me(), deliver)
-        });
+        self.with_order(|order, _| order.check_orphans(|it| it.node == node));
     }
 
     fn with_order(&self, work: impl FnOnce(&mut Sequencer, Deliver)) {
         let mut order = self.audience.order.lock();
         work(&mut order, &mut |message| self.deliver(message));
+        for (Publisher { node, client, .. }, holds) in order.take_abandoned() {
+            let step = |hold| ReleasedRequest { holds: vec![hold], ..ReleasedRequest::default() };
+            let route = Route { abandoned_by: Some(Absentee { node, client }), ..Route::new(None) };
+            let release = Item::Release(0, holds.into_iter().map(step).collect());
+            self.audience.uplink.submit(Parcel::routed(release, route), Waits::default());
+        }
         // Other nodes go on sending while a release is late.
         if order.bytes() > memory::ALWAYS_ALLOWED && !memory::fits(Copies::Message, order.bytes()) {
             self.close_subscribers_of(&mut order);
@@ -186,6 +195,15 @@ mod tests {
     use crate::state::cluster::awaited::spare_number;
     use crate::state::pubsub::Kind;
 
+    impl State {
+        /// Does the work of the hub, and of the tasks around it.
+        fn pass_on_uplink(&self) {
+            let task = &mut std::task::Context::from_waker(std::task::Waker::noop());
+            let std::task::Poll::Ready(batch) = self.audience.uplink.poll_batch(task) else { return };
+            batch.items.iter().for_each(|(number, parcel)| self.deliver_uplinked(*number, parcel));
+        }
+    }
+
     /// A new primary may send a held notice of a process that has been replaced. No release comes for that, so it would
     /// hold up all later ones.
     #[test]
@@ -207,6 +225,7 @@ mod tests {
                 ..Notice::default()
             });
         }
+        state.pass_on_uplink();
         assert_eq!(subscriber.pushes_sent(), 1);
         state.deliver_steps(publisher, &[]);
         assert_eq!(subscriber.pushes_sent(), 2);

@@ -1,6 +1,6 @@
 //! Another member or a listed gateway, as pub/sub and client-side caching see it: what it is told, and what it tells.
 
-use super::notice::{FENCE, Item, Publisher, UNCACHED, UNTRACKED};
+use super::notice::{Item, Items, Publisher, Route, UNCACHED, UNTRACKED};
 use super::outbox::Outbox;
 use super::remote_subscribers::RemoteSubscribers;
 use super::tracking::{self, Mode, NOBODY, Tracker};
@@ -27,9 +27,8 @@ pub(crate) struct Neighbour {
     /// The lease epochs of the last probe, and of the last one that it has answered.
     probed: AtomicU64,
     echoed: AtomicU64,
-    /// The numbers of the last [fence](Neighbour::send_fence), and of the last one that it has answered.
-    fences: AtomicU64,
-    echoed_fence: AtomicU64,
+    /// Whether its present process knows of the hub, as those of 0.4.0 do not; `None` until it has sent anything.
+    knows_hub: Mutex<Option<bool>>,
     /// The links with it, by [`Opener`]. A node that is down has only those that it has opened.
     links: Mutex<[Option<Sender>; 2]>,
     /// Counts the changes of `links`.
@@ -65,8 +64,7 @@ impl Neighbour {
             interest: AtomicU64::new(0),
             probed: AtomicU64::new(NEVER),
             echoed: AtomicU64::new(NEVER),
-            fences: AtomicU64::new(0),
-            echoed_fence: AtomicU64::new(0),
+            knows_hub: Mutex::default(),
             links: Mutex::default(),
             linked: EventCount::default(),
             inbox: Mutex::default(),
@@ -98,26 +96,10 @@ impl Neighbour {
         let epoch = state.cluster.lease_epoch();
         self.probed.store(epoch, Ordering::Release);
         self.outbox.tell(Item::Probe(epoch));
-        // Whatever calls for a probe may also have dropped a fence, or its echo.
-        if self.awaits_fence() {
-            self.send_fence();
-        }
     }
 
-    /// Sends a *fence*, a probe behind the subscriptions that it was told. The echo comes after all that the neighbour had queued
-    /// before it learned of them. An acknowledgement may not, as it travels on the other link.
-    pub(super) fn send_fence(&self) {
-        let number = self.fences.fetch_add(1, Ordering::AcqRel) + 1;
-        self.outbox.tell(Item::Probe(FENCE | number));
-    }
-
-    pub(super) fn awaits_fence(&self) -> bool {
-        self.echoed_fence.load(Ordering::Acquire) < self.fences.load(Ordering::Acquire)
-    }
-
-    /// Whether its outbox is open, and it has answered the last probe and the last fence.
-    pub(super) fn has_answered_all(&self, state: &State) -> bool {
-        self.outbox.is_open() && self.is_current(state) && !self.awaits_fence()
+    pub(crate) fn knows_hub(&self) -> Option<bool> {
+        *self.knows_hub.lock()
     }
 
     /// The open link of this `opener`.
@@ -165,6 +147,7 @@ impl Neighbour {
             return;
         }
         self.outbox.note_restart(former);
+        *self.knows_hub.lock() = None;
         self.echoed.store(NEVER, Ordering::Release);
         *self.subscribers.write() = RemoteSubscribers::default();
         let reader = self.reader.write().take();
@@ -229,20 +212,23 @@ impl Neighbour {
     }
 
     /// Takes in the `items` of its `process`, apart from those whose numbers have come before.
-    pub(crate) fn receive(self: &Arc<Self>, state: &State, process: u64, items: Vec<(u64, Item)>) {
+    pub(crate) fn receive(self: &Arc<Self>, state: &State, process: u64, items: Items) {
         let mut inbox = self.inbox.lock();
         if process != self.outbox.process() {
             return;
         }
-        for (number, item) in items {
+        if self.knows_hub.lock().replace(items.knows_hub).is_none() {
+            state.audience.contacts.increase();
+        }
+        for (number, item, route) in items.all {
             if number > inbox.received {
                 inbox.received = number;
-                self.take_in(state, &mut inbox, item);
+                self.take_in(state, &mut inbox, item, &route);
             }
         }
     }
 
-    fn take_in(self: &Arc<Self>, state: &State, inbox: &mut Inbox, item: Item) {
+    fn take_in(self: &Arc<Self>, state: &State, inbox: &mut Inbox, item: Item, route: &Route) {
         let node = self.outbox.node;
         match item {
             Item::Begin { has_missed } => {
@@ -260,18 +246,14 @@ impl Neighbour {
             }
             Item::Prefixes(prefixes) => self.track_prefixes(state, inbox, prefixes),
             Item::Probe(number) => state.echo(&self.outbox, number),
-            Item::Echo(number) => {
-                if number & FENCE == 0 {
-                    self.echoed.store(number, Ordering::Release);
-                } else {
-                    self.echoed_fence.fetch_max(number & !FENCE, Ordering::AcqRel);
-                }
+            Item::Echo(epoch) => {
+                self.echoed.store(epoch, Ordering::Release);
                 state.audience.contacts.increase();
             }
             Item::MarkedDown => state.close_subscribers(),
             Item::Repeat => state.repeat_to(self),
-            Item::Notice(notice) => state.deliver_notice(&notice),
-            Item::Release(client, steps, _) => state.deliver_steps(
+            Item::Notice(_) | Item::Relayed(_) => state.deliver_once(&item, route),
+            Item::Release(client, steps) => state.deliver_steps(
                 Publisher { node, client, generation: self.outbox.generation_of(None) },
                 &steps,
             ),
@@ -305,7 +287,6 @@ impl Neighbour {
                 None => _ = self.outbox.tell(Item::Gone(id)),
             },
             Item::Gone(id) => state.tracking.note_gone(id),
-            Item::Relayed(relayed) => state.deliver_relayed(&relayed),
             Item::GatewayGone(gateway) => state.release_orphans_of(gateway),
         }
     }

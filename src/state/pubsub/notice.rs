@@ -1,7 +1,6 @@
 //! What nodes tell each other for their subscribers and caching clients.
 
 use super::Kind;
-use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::cluster::numbered::Numbered;
 use crate::memory::Aside;
@@ -18,8 +17,6 @@ pub(super) const OVERHEAD_BYTES: usize = 96;
 pub(super) const UNCACHED: u64 = 0;
 /// Likewise, and only in answer to [`UNCACHED`]: the sender no longer tracks these keys for the receiver.
 pub(super) const UNTRACKED: u64 = u64::MAX;
-/// The bit that makes an [`Item::Probe`] a [fence](super::neighbour::Neighbour::send_fence).
-pub(super) const FENCE: u64 = 1 << 63;
 
 /// A published message, or a keyspace event on one of its channels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,15 +80,8 @@ pub(crate) struct Notice {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Parts {
     pub(crate) count: usize,
-    /// The nodes that get all of them, or [`gateways::ALL`] for any with subscribers. Others get only those with events.
+    /// The nodes that want all of them. One of 0.4.0 waits for them all only if it is named.
     pub(crate) nodes: Vec<NodeId>,
-}
-
-impl Parts {
-    /// Whether `node` is certain to get more than those that have `arrived` there.
-    pub(super) fn are_missing_at(&self, node: NodeId, arrived: usize) -> bool {
-        arrived < self.count && self.nodes.iter().any(|other| [node, gateways::ALL].contains(other))
-    }
 }
 
 /// One request of an [`Item::Release`].
@@ -114,9 +104,77 @@ pub(crate) struct Relayed {
     pub(crate) number: u64,
     pub(crate) client: u64,
     pub(crate) steps: Vec<ReleasedRequest>,
-    /// The Unix time at which it entered the uplink; 0 if it has passed a node of 0.4.0. This travels in [`Fields`].
-    #[serde(skip)]
+}
+
+/// How an item gets from an uplink to the subscribers. Nodes of 0.4.0 neither write nor read this.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Route {
+    /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) to: Option<Addresses>,
+    /// Whether its sender's own subscribers get it like all others. If not, they have it already.
+    #[prost(bool, tag = "2")]
+    pub(crate) returns: bool,
+    /// The Unix time at which it entered the uplink, or 0.
+    #[prost(int64, tag = "3")]
     pub(crate) made_ms: i64,
+    /// Names a notice that no entry records, once it has left its uplink.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) origin: Option<Origin>,
+    /// Set in a release that a subscribers' node makes, as this connection has not.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) abandoned_by: Option<Absentee>,
+}
+
+/// Some nodes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Addresses {
+    #[prost(fixed64, repeated, tag = "1")]
+    nodes: Vec<NodeId>,
+    /// The process of each, or 0. A later one gets nothing, as its subscribers are newer than the item.
+    #[prost(fixed64, repeated, tag = "2")]
+    processes: Vec<u64>,
+}
+
+impl Addresses {
+    /// Each node with its process.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.nodes.iter().copied().zip(self.processes.iter().copied())
+    }
+}
+
+impl FromIterator<(NodeId, u64)> for Addresses {
+    fn from_iter<I: IntoIterator<Item = (NodeId, u64)>>(all: I) -> Addresses {
+        let (nodes, processes) = all.into_iter().unzip();
+        Addresses { nodes, processes }
+    }
+}
+
+/// A node, its process, and the number of an item in its uplink.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Origin {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) node: NodeId,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) process: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) number: u64,
+}
+
+/// A connection whose release is overdue, or whose node is gone.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Absentee {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) node: NodeId,
+    #[prost(uint64, tag = "2")]
+    pub(crate) client: u64,
+}
+
+impl Route {
+    /// The route of an item that enters this node's uplink now.
+    pub(crate) fn new(to: Option<Addresses>) -> Route {
+        Route { to, returns: true, made_ms: crate::state::unix_ms(), ..Route::default() }
+    }
 }
 
 /// A change of a key, for caching clients.
@@ -139,7 +197,7 @@ pub(crate) enum Item {
         /// Whether it has dropped anything that the receiver's clients should have heard.
         has_missed: bool,
     },
-    /// The receiver is down by the sender's map, so it may lack what other nodes have sent before the next items.
+    /// The receiver may lack messages that came before the next items: it is down by the sender's map, or an uplink has overflowed.
     MarkedDown,
     /// Asks for another [`Item::Begin`].
     Repeat,
@@ -147,14 +205,12 @@ pub(crate) enum Item {
     Subscribers(Vec<(Kind, ByteBuf, usize)>),
     /// The prefixes that they track in broadcast mode.
     Prefixes(Vec<Vec<u8>>),
-    /// Asks for an [`Item::Echo`] of this lease epoch, which shows that the sender knows all subscriptions. Or, with [`FENCE`], of
-    /// the number of a fence.
+    /// Asks for an [`Item::Echo`] of this lease epoch, which shows that the sender knows all subscriptions.
     Probe(u64),
     Echo(u64),
     Notice(Notice),
     /// A connection of the sender has got the replies to these requests. Their notices have arrived, and are due in this order.
-    /// In an uplink, the last field is [`Relayed::made_ms`].
-    Release(u64, Vec<ReleasedRequest>, #[serde(skip)] i64),
+    Release(u64, Vec<ReleasedRequest>),
     /// A key has changed that was read for the receiver's clients.
     Changed(Change),
     /// One command has changed keys with the receiver's prefixes.
@@ -167,51 +223,50 @@ pub(crate) enum Item {
     Invalidate(u64, Option<Vec<Vec<u8>>>),
     /// Answers an [`Item::Invalidate`] for this connection, which is closed.
     Gone(u64),
-    /// Only while the cluster has gateways: a release that the sender passes on.
+    /// A release that the sender passes on.
     Relayed(Box<Relayed>),
     /// To a gateway: this other one will release nothing more.
     GatewayGone(NodeId),
 }
 
-/// What a frame of items has besides their positional encoding.
+/// What a frame of items has besides their positional encoding. The number 1 is taken.
 #[derive(prost::Message)]
 struct Fields {
-    /// [`Relayed::made_ms`] of each release, whether relayed or not.
-    #[prost(int64, repeated, tag = "1")]
-    made_ms: Vec<i64>,
+    /// One for each item, or none at all.
+    #[prost(message, repeated, tag = "2")]
+    routes: Vec<Route>,
+    #[prost(bool, tag = "3")]
+    knows_hub: bool,
 }
 
-/// Encodes numbered `items`. The databases of their changes follow the last one, and then their [`Fields`].
-pub(crate) fn encode_items(items: &[(u64, &Item)]) -> Vec<u8> {
+/// The content of a frame.
+pub(crate) struct Items {
+    /// Each with its number in its outbox.
+    pub(crate) all: Vec<(u64, Item, Route)>,
+    /// False if the sender is of 0.4.0.
+    pub(crate) knows_hub: bool,
+}
+
+/// Encodes numbered `parcels`. The databases of their changes follow the last item, and then their [`Fields`].
+pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
+    let items = Vec::from_iter(parcels.iter().map(|(number, parcel)| (*number, &parcel.item)));
     let changes = items.iter().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_ref(change),
         Item::Broadcast(changes) => changes,
         _ => &[],
     });
-    let made_ms = items.iter().filter_map(|(_, item)| match item {
-        Item::Release(.., made_ms) => Some(*made_ms),
-        Item::Relayed(relayed) => Some(relayed.made_ms),
-        _ => None,
-    });
-    // Most frames have only releases that have passed no uplink, and need no list of zeros.
-    let has_any = made_ms.clone().any(|made_ms| made_ms != 0);
-    let fields = Fields { made_ms: if has_any { made_ms.collect() } else { Vec::new() } };
     let dbs = Vec::from_iter(changes.map(|change| change.db));
+    let routes = parcels.iter().map(|(_, parcel)| &parcel.route);
+    let has_any = routes.clone().any(|route| *route != Route::default());
+    let fields =
+        Fields { routes: if has_any { routes.cloned().collect() } else { Vec::new() }, knows_hub: true };
     crate::state::transaction::encode(&(items, dbs, Numbered(fields)))
 }
 
 /// The inverse of [`encode_items`].
-pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
+pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Items> {
     type Encoded = (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>);
-    let (mut items, dbs, Numbered(fields)): Encoded = postcard::from_bytes(bytes)?;
-    let times = items.iter_mut().filter_map(|(_, item)| match item {
-        Item::Release(.., made_ms) => Some(made_ms),
-        Item::Relayed(relayed) => Some(&mut relayed.made_ms),
-        _ => None,
-    });
-    for (time, made_ms) in times.zip(fields.made_ms) {
-        *time = made_ms;
-    }
+    let (mut items, dbs, Numbered(Fields { routes, knows_hub })): Encoded = postcard::from_bytes(bytes)?;
     let changes = items.iter_mut().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_mut(change),
         Item::Broadcast(changes) => changes,
@@ -220,7 +275,9 @@ pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Vec<(u64, Item)>> {
     for (change, db) in changes.zip(dbs) {
         change.db = db;
     }
-    Ok(items)
+    let mut routes = routes.into_iter();
+    let all = items.into_iter().map(|(number, item)| (number, item, routes.next().unwrap_or_default()));
+    Ok(Items { all: all.collect(), knows_hub })
 }
 
 impl Item {
@@ -259,7 +316,7 @@ impl Item {
                 all.iter().map(|name| of_name(name)).sum()
             }
             Item::Notice(notice) => size_of_val(&*notice.keys) + bytes_of(&notice.messages),
-            Item::Release(_, steps, _) => steps.iter().map(of_step).sum(),
+            Item::Release(_, steps) => steps.iter().map(of_step).sum(),
             Item::Relayed(relayed) => relayed.steps.iter().map(of_step).sum(),
             Item::Changed(change) => change.key.len(),
             Item::Broadcast(changes) => changes.iter().map(|change| of_name(&change.key)).sum(),
@@ -277,6 +334,7 @@ pub(crate) fn bytes_of(messages: &[Message]) -> usize {
 /// An item on its way to any number of nodes.
 pub(crate) struct Parcel {
     pub(crate) item: Item,
+    pub(crate) route: Route,
     pub(crate) bytes: usize,
     /// The event of an eviction must not cause the next one.
     _aside: Mutex<Aside>,
@@ -284,9 +342,13 @@ pub(crate) struct Parcel {
 
 impl Parcel {
     pub(crate) fn new(item: Item) -> Arc<Parcel> {
+        Parcel::routed(item, Route::default())
+    }
+
+    pub(crate) fn routed(item: Item, route: Route) -> Arc<Parcel> {
         let (bytes, aside) = (item.bytes(), Aside::default());
         aside.set(bytes);
-        Arc::new(Parcel { item, bytes, _aside: Mutex::new(aside) })
+        Arc::new(Parcel { item, route, bytes, _aside: Mutex::new(aside) })
     }
 }
 
@@ -301,26 +363,26 @@ mod tests {
 
     #[test]
     fn the_database_of_a_change_follows_the_items() {
-        let bytes = encode_items(&[(7, &Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) }))]);
-        assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2, 0]);
-        let items = decode_items(&bytes).unwrap();
-        assert!(matches!(&items[..], [(7, Item::Changed(change))] if change.db == Some(2)));
+        let change = Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) });
+        let bytes = encode_items(&[(7, Parcel::new(change))]);
+        assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2, 2, 0x18, 1]);
+        let items = decode_items(&bytes).unwrap().all;
+        assert!(matches!(&items[..], [(7, Item::Changed(change), _)] if change.db == Some(2)));
     }
 
     #[test]
-    fn the_time_of_a_release_follows_what_0_4_0_writes_and_reads() {
-        let relayed = Relayed { node: 1, process: 2, number: 3, client: 4, steps: Vec::new(), made_ms: 61 };
-        let items = [Item::Release(5, Vec::new(), 60), Item::Replaced, Item::Relayed(Box::new(relayed))];
-        let bytes = encode_items(&Vec::from_iter((7..).zip(&items)));
+    fn routes_follow_what_0_4_0_writes_and_reads() {
+        let relayed = Relayed { node: 1, process: 2, number: 3, client: 4, steps: Vec::new() };
+        let items = [Item::Release(5, Vec::new()), Item::Replaced, Item::Relayed(Box::new(relayed))];
+        let route = |(item, made_ms)| Parcel::routed(item, Route { made_ms, ..Route::default() });
+        let bytes = encode_items(&Vec::from_iter((7..).zip(items.into_iter().zip([60, 0, 61]).map(route))));
         let (positional, fields) = bytes.split_at(15);
         assert_eq!(positional, [3, 7, 8, 5, 0, 8, 11, 9, 15, 1, 2, 3, 4, 0, 0]);
-        assert_eq!(fields, [4, 0x0a, 2, 60, 61]);
-        for (bytes, times) in [(&bytes[..], (60, 61)), (positional, (0, 0))] {
+        assert_eq!(fields, [12, 0x12, 2, 0x18, 60, 0x12, 0, 0x12, 2, 0x18, 61, 0x18, 1]);
+        for (bytes, times, knows_hub) in [(&bytes[..], [60, 0, 61], true), (positional, [0; 3], false)] {
             let items = decode_items(bytes).unwrap();
-            let [(7, Item::Release(5, _, made_ms)), _, (9, Item::Relayed(relayed))] = &items[..] else {
-                panic!("{items:?}")
-            };
-            assert_eq!((*made_ms, relayed.made_ms), times);
+            assert!(items.all.iter().map(|(.., route)| route.made_ms).eq(times));
+            assert_eq!(items.knows_hub, knows_hub);
         }
     }
 }

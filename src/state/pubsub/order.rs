@@ -9,9 +9,11 @@
 //!
 //! The number under which a notice is held tells the client's process, so nothing waits for a release from one that has been
 //! replaced.
+//!
+//! Invariant: the order of the messages depends only on that of the notices and releases, which is the same at all nodes (`hub.rs`).
+//! So a node that sees no release coming only reports the notices as *abandoned*. Their release then reaches it as any other does.
 
-use super::notice::{Cause, Message, Notice, Publisher, ReleasedRequest, bytes_of};
-use crate::cluster::metadata::NodeId;
+use super::notice::{Absentee, Cause, Message, Notice, Publisher, ReleasedRequest, bytes_of};
 use crate::memory::Aside;
 use crate::ordered::CollectTree;
 use crate::state::replication::recent::EntryId;
@@ -30,6 +32,8 @@ pub(super) struct Sequencer {
     notices: HashMap<u64, Waiting>,
     by_key: HashMap<u64, VecDeque<u64>>,
     lines: HashMap<Publisher, Line>,
+    /// The holds that have been found abandoned since [`Sequencer::take_abandoned`].
+    abandoned: Vec<(Publisher, Vec<u64>)>,
     /// The memory of all messages. Evicting keys would free none of it.
     memory: Aside,
 }
@@ -50,6 +54,8 @@ struct Line {
     held_since_ns: u64,
     /// Whether its node is gone, so that no release will come.
     is_orphaned: bool,
+    /// Whether the held notices have been reported as abandoned.
+    is_reported: bool,
     released: VecDeque<Request>,
     /// The connection whose release its first request waits for, and those that wait for this one's.
     waits_for: Option<Publisher>,
@@ -136,13 +142,7 @@ impl Sequencer {
 
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
     /// others, as they may have left before the end of their pipeline.
-    pub(super) fn release(
-        &mut self,
-        publisher: Publisher,
-        steps: &[ReleasedRequest],
-        me: NodeId,
-        deliver: Deliver,
-    ) {
+    pub(super) fn release(&mut self, publisher: Publisher, steps: &[ReleasedRequest], deliver: Deliver) {
         let Some(line) = self.lines.get_mut(&publisher) else {
             return steps.iter().flat_map(|step| &step.messages).for_each(deliver);
         };
@@ -151,6 +151,7 @@ impl Sequencer {
             Default::default()
         } else {
             line.is_orphaned = false;
+            line.is_reported = false;
             (std::mem::take(&mut line.held), std::mem::take(&mut line.awaited_by))
         };
         let holds = Vec::from_iter(held.iter().filter_map(|arrival| self.notices[arrival].notice.hold));
@@ -176,9 +177,7 @@ impl Sequencer {
         for notices in holds.iter().filter_map(|hold| by_hold.remove(hold)) {
             let parts = &self.notices[&notices[0]].notice.parts;
             // Its coordinator has gone on without knowing the outcome.
-            if !steps.is_empty()
-                && parts.as_ref().is_some_and(|parts| parts.are_missing_at(me, notices.len()))
-            {
+            if !steps.is_empty() && parts.as_ref().is_some_and(|parts| notices.len() < parts.count) {
                 self.lines.entry(publisher).or_default().held.extend(notices);
             } else {
                 self.line_up(publisher, notices, ReleasedRequest::default());
@@ -190,53 +189,81 @@ impl Sequencer {
         [publisher].into_iter().chain(waiting).for_each(|line| self.advance(line, deliver));
     }
 
-    /// Releases what is held of the connections whose node `is_gone`, or was, as soon as the node `me` has their transactions whole.
-    /// A part that left alone would let later writes to its keys overtake the messages in another.
-    pub(super) fn release_orphans(
+    /// Releases the `steps` that a subscribers' node has made for the `absentee`. Several may do so, and the absentee too, so this
+    /// has no effect unless one of them is still held.
+    pub(super) fn release_abandoned(
         &mut self,
-        is_gone: impl Fn(Publisher) -> bool,
-        me: NodeId,
+        absentee: Absentee,
+        steps: &[ReleasedRequest],
         deliver: Deliver,
     ) {
+        let holds: HashSet<u64> = steps.iter().flat_map(|step| &step.holds).copied().collect();
+        let is_named =
+            |arrival: &u64| self.notices[arrival].notice.hold.is_some_and(|hold| holds.contains(&hold));
+        let found = self.lines.iter().find(|(publisher, line)| {
+            (publisher.node, publisher.client) == (absentee.node, absentee.client)
+                && line.held.iter().any(is_named)
+        });
+        let Some((publisher, is_orphaned)) = found.map(|(publisher, line)| (*publisher, line.is_orphaned))
+        else {
+            return;
+        };
+        self.release(publisher, steps, deliver);
+        self.check_orphan(publisher, is_orphaned);
+    }
+
+    /// Abandons what is held of the connections whose node `is_gone`, or was, as soon as their transactions are whole.
+    /// A part that left alone would let later writes to its keys overtake the messages in another.
+    pub(super) fn check_orphans(&mut self, is_gone: impl Fn(Publisher) -> bool) {
         for publisher in self.lines.keys().copied().collect_tree::<BTreeSet<_>>() {
-            self.release_if_orphaned(publisher, is_gone(publisher), me, deliver);
+            self.check_orphan(publisher, is_gone(publisher));
         }
     }
 
-    /// [`Sequencer::release_orphans`] for one connection.
-    pub(super) fn release_if_orphaned(
-        &mut self,
-        publisher: Publisher,
-        is_gone: bool,
-        me: NodeId,
-        deliver: Deliver,
-    ) {
+    /// [`Sequencer::check_orphans`] for one connection.
+    pub(super) fn check_orphan(&mut self, publisher: Publisher, is_gone: bool) {
         let Some(line) = self.lines.get_mut(&publisher) else { return };
         line.is_orphaned |= is_gone;
-        if !line.is_orphaned {
+        // The release that is on its way takes later notices along.
+        if !line.is_orphaned || line.is_reported {
             return;
         }
         let held = || line.held.iter().map(|arrival| &self.notices[arrival].notice);
         let mut arrived: HashMap<Option<u64>, usize> = HashMap::new();
         held().for_each(|notice| *arrived.entry(notice.hold).or_default() += 1);
-        let lacks_parts = |notice: &Notice| {
-            notice.parts.as_ref().is_some_and(|parts| parts.are_missing_at(me, arrived[&notice.hold]))
-        };
+        let lacks_parts =
+            |notice: &Notice| notice.parts.as_ref().is_some_and(|parts| arrived[&notice.hold] < parts.count);
         if !held().any(lacks_parts) {
-            self.release(publisher, &[], me, deliver);
+            self.abandon(publisher);
         }
     }
 
-    /// Releases the notices for which `is_overdue` says so, given since when they are held.
-    pub(super) fn release_overdue(&mut self, is_overdue: impl Fn(u64) -> bool, me: NodeId, deliver: Deliver) {
-        let holding = self.lines.iter().filter(|(_, line)| !line.held.is_empty());
-        let overdue = holding.filter(|(_, line)| is_overdue(line.held_since_ns));
-        for publisher in overdue.map(|(publisher, _)| *publisher).collect_tree::<BTreeSet<_>>() {
-            self.release(publisher, &[], me, deliver);
+    /// Abandons the notices that have been held for more than `limit_ns` at `now_ns`.
+    pub(super) fn check_overdue(&mut self, now_ns: u64, limit_ns: u64) {
+        let mut overdue = BTreeSet::new();
+        for (publisher, line) in self.lines.iter_mut().filter(|(_, line)| !line.held.is_empty()) {
+            if now_ns.saturating_sub(line.held_since_ns) > limit_ns {
+                line.held_since_ns = now_ns;
+                overdue.insert(*publisher);
+            }
         }
         if self.is_empty() {
             self.clear();
         }
+        overdue.into_iter().for_each(|publisher| self.abandon(publisher));
+    }
+
+    fn abandon(&mut self, publisher: Publisher) {
+        let Some(line) = self.lines.get_mut(&publisher).filter(|line| !line.held.is_empty()) else { return };
+        line.is_reported = true;
+        // The hold of a follower has a meaning only at this node.
+        let held = line.held.iter().map(|arrival| &self.notices[arrival]).filter(|it| it.follows.is_none());
+        self.abandoned.push((publisher, held.filter_map(|it| it.notice.hold).collect()));
+    }
+
+    /// Takes the holds that need a release, by connection and in the order of their arrival.
+    pub(super) fn take_abandoned(&mut self) -> Vec<(Publisher, Vec<u64>)> {
+        std::mem::take(&mut self.abandoned)
     }
 
     /// Drops all that waits, and frees its memory.

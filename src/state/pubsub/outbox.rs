@@ -3,7 +3,7 @@
 //!
 //! Invariant: if news is dropped, the next item that the node gets says so.
 
-use super::notice::{Item, Parcel};
+use super::notice::{Addresses, Item, Parcel};
 use crate::cluster::gateways;
 use crate::cluster::metadata::NodeId;
 use crate::memory::{self, MESSAGES, Permit};
@@ -29,7 +29,7 @@ const MAX_KEPT_ITEMS: usize = 256;
 /// The items for one node.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// The node; 0 for this one, whose notices wait for their replicas as all others do. [`gateways::ALL`] for the uplink.
+    /// The node; 0 for this one, whose items wait for their replicas as all others do. [`gateways::ALL`] for the uplink.
     pub(crate) node: NodeId,
     /// The node's process; 0 if it is unknown.
     pub(super) process: AtomicU64,
@@ -74,6 +74,11 @@ pub(crate) struct Batch {
 }
 
 impl Outbox {
+    /// The uplink of a node.
+    pub(super) fn uplink() -> Outbox {
+        Outbox { node: gateways::ALL, is_open: AtomicBool::new(true), ..Outbox::default() }
+    }
+
     /// A closed outbox for `node`.
     pub(super) fn new(node: NodeId) -> Outbox {
         Outbox { node, ..Outbox::default() }
@@ -90,6 +95,11 @@ impl Outbox {
 
     pub(crate) fn process(&self) -> u64 {
         self.process.load(Ordering::Acquire)
+    }
+
+    /// Whether the node has this `process`, or either is unknown.
+    pub(super) fn has_process(&self, process: u64) -> bool {
+        process == 0 || [0, process].contains(&self.process())
     }
 
     /// Records that the node's process has replaced this `former` one.
@@ -153,12 +163,23 @@ impl Outbox {
         self.push(Parcel::new(item), Waits::default())
     }
 
+    /// [`Outbox::push`] for the uplink, which never stays closed. If it has dropped anything, the hub tells all subscribers' nodes.
+    pub(crate) fn submit(&self, parcel: Arc<Parcel>, waits: Waits) -> u64 {
+        loop {
+            match self.push(Arc::clone(&parcel), waits.of_replicas()) {
+                0 => _ = self.open(),
+                number => return number,
+            }
+        }
+    }
+
     /// [`Outbox::tell`] for an item that `waits` for replicas. Later ones wait behind it.
     pub(crate) fn push(&self, parcel: Arc<Parcel>, waits: Waits) -> u64 {
         let mut queue = self.queue.lock();
         let limit = if memory::is_critical() { MAX_QUEUED_BYTES_IF_FULL } else { MAX_QUEUED_BYTES };
-        // Nobody could tell the subscribers what the uplink has dropped. Its clients wait for it, which bounds its size.
-        if queue.bytes > limit && parcel.item.is_news() && self.node != gateways::ALL {
+        // A gateway may have a hub of 0.4.0, which would tell nobody of the loss. Its clients wait for its uplink, which bounds the size.
+        let may_drop = self.node != gateways::ALL || parcel.route.to.is_some();
+        if queue.bytes > limit && parcel.item.is_news() && may_drop {
             tracing::warn!(
                 "{} bytes of messages are dropped, and their subscribers will be closed",
                 queue.bytes
@@ -231,8 +252,11 @@ impl Outbox {
         while bytes < BATCH_BYTES
             && let Some((parcel, waits)) = queue.items.get_mut(queue.sent)
         {
-            // Whether such a write survives is for the next primary to say, who then sends its notice.
-            let is_recorded = matches!(&parcel.item, Item::Notice(notice) if notice.entry.is_some());
+            // Whether such a write survives is for the next primary to say, who then sends its notice. So does the next hub.
+            let is_sent_again = match &parcel.item {
+                Item::Notice(notice) => notice.entry.is_some() || self.node != gateways::ALL,
+                item => matches!(item, Item::Relayed(_)),
+            };
             let is_safe = match waits
                 .as_mut()
                 .map(|waits| if waits.is_lost() { Poll::Ready(false) } else { waits.poll(task) })
@@ -242,7 +266,7 @@ impl Outbox {
                 None => true,
             };
             queue.sent += 1;
-            if is_safe || !is_recorded {
+            if is_safe || !is_sent_again {
                 bytes += parcel.bytes;
                 items.push((self.done() + queue.sent as u64, Arc::clone(parcel)));
             }
@@ -300,6 +324,12 @@ impl Targets {
 
     pub(crate) fn extend(&mut self, more: &Targets) {
         more.iter().for_each(|outbox| self.add(outbox));
+    }
+
+    /// Their nodes, if this one is `me`; `None` if the hub has to find them. They name no process, as this node may not know the present ones.
+    pub(crate) fn addresses(&self, me: NodeId) -> Option<Addresses> {
+        let address = |outbox: &Arc<Outbox>| (outbox.node_or(me), 0);
+        self.iter().all(|outbox| outbox.node != gateways::ALL).then(|| self.iter().map(address).collect())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Outbox>> {

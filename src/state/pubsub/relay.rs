@@ -1,12 +1,11 @@
-//! The releases that reach this node from the uplink of another (`broadcast/uplink.rs`), directly or through a relay.
+//! Delivers each item of an uplink once, although it may arrive several times (`hub.rs`).
 //!
-//! An item may come again at any time, as a paused relay or gateway sends its old ones when it wakes. Its number tells, but gateways
+//! An item may come again at any time, as a paused hub or gateway sends its old ones when it wakes. Its number tells, but gateways
 //! come and go, and cannot all be remembered. So each item also names the time at which it was made, and one time stands for all that
 //! are forgotten (Liskov et al., "Efficient At-Most-Once Messages Based on Synchronized Clocks", 1991). Only the items' own times are
 //! compared, so no wrong clock can have one delivered twice.
 
-use super::notice::{Item, Parcel, Publisher, Relayed};
-use super::outbox::{Arrivals, Targets};
+use super::notice::{Item, Origin, Parcel, Publisher, ReleasedRequest, Route};
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::ordered::ColdSort;
@@ -37,9 +36,9 @@ enum Delivered {
 }
 
 impl Uplinks {
-    fn note(&mut self, relayed: &Relayed) -> Delivered {
-        let uplink = (relayed.node, relayed.process);
-        let made_ms = if relayed.made_ms == 0 { unix_ms() } else { relayed.made_ms };
+    fn note(&mut self, origin: Origin, made_ms: i64) -> Delivered {
+        let uplink = (origin.node, origin.process);
+        let made_ms = if made_ms == 0 { unix_ms() } else { made_ms };
         if !self.last.contains_key(&uplink) {
             if made_ms <= self.forgotten_ms {
                 return Delivered::Unknown;
@@ -49,10 +48,10 @@ impl Uplinks {
             }
         }
         let (number, latest_ms) = self.last.entry(uplink).or_default();
-        if relayed.number <= *number {
+        if origin.number <= *number {
             return Delivered::Yes;
         }
-        (*number, *latest_ms) = (relayed.number, made_ms.max(*latest_ms));
+        (*number, *latest_ms) = (origin.number, made_ms.max(*latest_ms));
         Delivered::No
     }
 
@@ -65,7 +64,7 @@ impl Uplinks {
 }
 
 impl State {
-    /// Whether this node's messages go through its uplink, and their receivers are counted by another member.
+    /// Whether this node lacks subscriptions or subscribers' nodes, so that another member has to count and find its receivers.
     #[inline]
     pub(crate) fn uses_uplink(&self) -> bool {
         self.cluster.is_gateway() || (self.audience.lacks_gateways.load(Ordering::Acquire) && !self.is_up())
@@ -78,27 +77,52 @@ impl State {
             && !self.audience.lacks_gateways.load(Ordering::Acquire)
     }
 
-    /// Delivers a release from an uplink, and passes it on to all other nodes that need it.
-    pub(crate) fn relay(&self, relayed: Relayed) -> Arrivals {
-        let (origin, mut targets) = (relayed.node, Targets::default());
-        for message in relayed.steps.iter().flat_map(|step| &step.messages) {
-            self.find_targets(message, &mut targets);
+    /// Delivers a notice or a relayed release, unless it has been here before.
+    pub(super) fn deliver_once(&self, item: &Item, route: &Route) {
+        match (item, route.origin) {
+            (Item::Notice(notice), None) => self.deliver_notice(notice),
+            (Item::Notice(notice), Some(origin)) => {
+                self.if_new(origin, route, || self.deliver_notice(notice))
+            }
+            (Item::Relayed(relayed), _) => {
+                let origin = Origin { node: relayed.node, process: relayed.process, number: relayed.number };
+                self.deliver_release(origin, relayed.client, &relayed.steps, route);
+            }
+            _ => {}
         }
-        self.deliver_relayed(&relayed);
-        let ends_holds = relayed.steps.iter().any(|step| !step.holds.is_empty());
-        // It is passed on even if it has been here before, as the first relay may not have reached all nodes.
-        self.pass_on(&Parcel::new(Item::Relayed(Box::new(relayed))), &targets, ends_holds, origin)
     }
 
-    pub(super) fn deliver_relayed(&self, relayed: &Relayed) {
-        // Locked to the end, as two relays may bring the items of one uplink at once.
-        let mut uplinks = self.audience.uplinks.lock();
-        match uplinks.note(relayed) {
-            Delivered::No => {
-                let generation = self.outbox_of(relayed.node).map_or(0, |outbox| outbox.generation_of(None));
-                let publisher = Publisher { node: relayed.node, client: relayed.client, generation };
-                self.deliver_steps(publisher, &relayed.steps);
+    /// Delivers the acknowledged item with this `number` in this node's uplink, unless it has come back. A member of 0.4.0 sends none back.
+    pub(crate) fn deliver_uplinked(&self, number: u64, parcel: &Parcel) {
+        if let Item::Release(client, steps) = &parcel.item
+            && parcel.route.returns
+        {
+            self.deliver_release(self.own_origin(number), *client, steps, &parcel.route);
+        }
+    }
+
+    /// Names the item with this `number` in this node's uplink.
+    pub(crate) fn own_origin(&self, number: u64) -> Origin {
+        Origin { node: self.cluster.me(), process: self.cluster.incarnation().unwrap_or(0), number }
+    }
+
+    fn deliver_release(&self, origin: Origin, client: u64, steps: &[ReleasedRequest], route: &Route) {
+        self.if_new(origin, route, || {
+            if let Some(absentee) = route.abandoned_by {
+                return self.deliver_abandoned(absentee, steps);
             }
+            // A release may outlive the process that has made it.
+            let hold = steps.iter().find_map(|step| step.holds.first().copied());
+            let generation = self.outbox_of(origin.node).map_or(0, |outbox| outbox.generation_of(hold));
+            self.deliver_steps(Publisher { node: origin.node, client, generation }, steps);
+        });
+    }
+
+    fn if_new(&self, origin: Origin, route: &Route, deliver: impl FnOnce()) {
+        // Locked to the end, as a hub and its successor may bring the same items at once.
+        let mut uplinks = self.audience.uplinks.lock();
+        match uplinks.note(origin, route.made_ms) {
+            Delivered::No => deliver(),
             Delivered::Yes => {}
             Delivered::Unknown => self.close_subscribers(),
         }
@@ -137,19 +161,23 @@ mod tests {
     use super::*;
     use crate::state::clients::client_flag;
     use crate::state::pubsub::Kind;
-    use crate::state::pubsub::notice::{Message, ReleasedRequest};
+    use crate::state::pubsub::notice::Message;
 
     const DAY_MS: i64 = 86_400_000;
 
-    fn item(process: u64, number: u64, made_ms: i64) -> Relayed {
-        Relayed { node: 7, process, number, client: 1, steps: Vec::new(), made_ms }
+    fn origin(process: u64, number: u64) -> Origin {
+        Origin { node: 7, process, number }
+    }
+
+    fn on_day(day: i64) -> Route {
+        Route { made_ms: day * DAY_MS, ..Route::default() }
     }
 
     #[test]
-    fn a_second_relay_brings_only_what_the_first_has_not() {
+    fn a_second_hub_brings_only_what_the_first_has_not() {
         let mut uplinks = Uplinks::default();
         let arrivals = [(1, 2), (1, 3), (1, 2), (1, 3), (1, 5), (1, 4), (2, 2)];
-        let delivered = arrivals.map(|(process, number)| uplinks.note(&item(process, number, 0)));
+        let delivered = arrivals.map(|(process, number)| uplinks.note(origin(process, number), 0));
         assert_eq!(delivered, [No, No, Yes, Yes, No, Yes, No]);
     }
 
@@ -162,11 +190,11 @@ mod tests {
         let publish = |number, day| {
             let messages = vec![Message::published(Kind::Channel, b"news", b"text")];
             let steps = vec![ReleasedRequest { messages, ..ReleasedRequest::default() }];
-            state.deliver_relayed(&Relayed { steps, ..item(1, number, day * DAY_MS) });
+            state.deliver_release(origin(1, number), 1, &steps, &on_day(day));
             (subscriber.pushes_sent(), subscriber.has_flag(client_flag::HAS_GAP))
         };
         let pass = |days: std::ops::Range<i64>| {
-            days.for_each(|day| state.deliver_relayed(&item(day as u64, 1, day * DAY_MS)));
+            days.for_each(|day| state.deliver_release(origin(day as u64, 1), 1, &[], &on_day(day)));
             assert!(state.audience.uplinks.lock().last.len() <= MAX_UPLINKS);
         };
         assert_eq!(publish(1, 1), (1, false));

@@ -85,9 +85,7 @@ impl Upkeep {
             self.watch.look(state, neighbours.iter().filter(|node| is_gateway(node.outbox.node)), now_ns);
         }
         self.ask_for_lists(state, now_ns);
-        state.release_overdue(|since_ns| {
-            now_ns.saturating_sub(since_ns) > state.cluster.stretched_ns(HOLD_NS)
-        });
+        state.release_overdue(state.cluster.stretched_ns(HOLD_NS));
         neighbours
     }
 

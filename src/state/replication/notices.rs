@@ -4,17 +4,22 @@
 //! primary says that it has arrived, and a new primary sends the remaining ones again. Receivers identify a notice by
 //! its entry, and drop duplicates.
 //!
+//! Notices go to the hub, whose partition keeps in the same way what the hub passes on (`../pubsub/hub.rs`).
+//!
 //! The reply to a write waits for its notices and invalidations, so whatever a client does next comes after them.
 
 use super::recent::EntryId;
 use super::{Replication, Role, Waits, effect};
 use crate::cluster::metadata::NodeId;
+use crate::cluster::numbered::Numbered;
 use crate::state::State;
-use crate::state::pubsub::notice::{Cause, Item, Message, Notice, Parcel, bytes_of, use_of};
+use crate::state::pubsub::hub::{Dispatch, Passage};
+use crate::state::pubsub::notice::{
+    Addresses, Cause, Item, Message, Notice, Parcel, Route, bytes_of, decode_items, encode_items, use_of,
+};
 use crate::state::pubsub::outbox::{Arrivals, Outbox, Targets};
 use crate::state::pubsub::tracking::Tracker;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -37,6 +42,8 @@ pub(super) struct Notices {
     arrived: Option<EntryId>,
     /// This node's id. Its local outbox has the node id 0, so effects for replicas use this id instead.
     me: NodeId,
+    /// Invariant: set if there is a notice.
+    uplink: Option<Arc<Outbox>>,
 }
 
 /// A notice whose command has not ended.
@@ -46,15 +53,29 @@ pub(crate) struct Draft {
     pub(crate) targets: Targets,
 }
 
-/// A recorded notice that may not have arrived.
+/// What an entry has for subscribers, while it may not have arrived.
 struct Kept {
     entry: EntryId,
-    parcel: Arc<Parcel>,
-    /// The outbox of each target node, with that node's process at the time. After a restart the node is skipped, as
-    /// its subscribers are newer than the notice.
-    targets: SmallVec<[(Arc<Outbox>, u64); 3]>,
+    cargo: Cargo,
     /// At the primary, once the notice is queued: the acknowledgements that it waits for, and its deliveries.
     sent: Option<(Waits, Arrivals)>,
+}
+
+enum Cargo {
+    /// The notice of the entry's write, for the hub, and its nodes with their processes at the time.
+    Notice(Arc<Parcel>, Addresses),
+    /// What this node has passed on as the hub.
+    Dispatches { all: Vec<Dispatch>, is_recorded: bool },
+}
+
+/// Follows a [`Recorded`] whose notice is empty, and stands for these dispatches of the hub.
+#[derive(prost::Message)]
+struct RecordedDispatches {
+    #[prost(bytes = "vec", tag = "1")]
+    items: Vec<u8>,
+    /// The nodes of each item.
+    #[prost(message, repeated, tag = "2")]
+    addresses: Vec<Addresses>,
 }
 
 /// The effect that tells a replica of notices. It is ignored when the log is loaded.
@@ -67,6 +88,14 @@ struct Recorded<I> {
 }
 
 impl Kept {
+    /// The dispatches that only this node knows, and that may yet be lost with it.
+    fn unrecorded(&self) -> &[Dispatch] {
+        match &self.cargo {
+            Cargo::Dispatches { all, is_recorded: false } if !self.has_arrived() => all,
+            _ => &[],
+        }
+    }
+
     /// Whether a stream that the notice waits for is lost. The outboxes then skip it, as its write may be lost too.
     fn is_lost(&self) -> bool {
         self.sent.as_ref().is_some_and(|(waits, _)| waits.is_lost())
@@ -103,26 +132,62 @@ impl Notices {
             }
         }
         for kept in self.kept.range_mut(first_unsent..) {
-            let living = kept.targets.iter().filter(|(outbox, process)| outbox.process() == *process);
-            let arrivals = queue(&kept.parcel, living.map(|(outbox, _)| outbox), &waits);
-            self.arrivals.extend(&arrivals);
+            let mut arrivals = Arrivals::default();
+            match &kept.cargo {
+                Cargo::Notice(parcel, _) => {
+                    arrivals = submit(self.uplink.as_ref(), Arc::clone(parcel), &waits);
+                    self.arrivals.extend(&arrivals);
+                }
+                Cargo::Dispatches { all, .. } => all.iter().for_each(|one| one.send(&waits, &mut arrivals)),
+            }
             kept.sent = Some((waits.of_replicas(), arrivals));
         }
     }
 
-    fn write(&self, effects: &mut Vec<u8>, arrived: Option<EntryId>, kept: Option<&Kept>) {
-        let name = |(outbox, process): &(Arc<Outbox>, u64)| (outbox.node_or(self.me), *process);
-        let notice = kept.map(|kept| (&kept.parcel.item, kept.targets.iter().map(name).collect()));
-        effect::write_notices(effects, &Recorded { arrived, notice });
+    fn write(&self, effects: &mut Vec<u8>, arrived: Option<EntryId>, kept: &Kept) {
+        match &kept.cargo {
+            Cargo::Notice(parcel, addresses) => {
+                let nodes = addresses.iter().collect();
+                effect::write_notices(effects, &Recorded { arrived, notice: Some((&parcel.item, nodes)) });
+            }
+            Cargo::Dispatches { all, .. } => self.write_dispatches(effects, arrived, kept.entry, all.iter()),
+        }
+    }
+
+    fn write_dispatches<'d>(
+        &self,
+        effects: &mut Vec<u8>,
+        arrived: Option<EntryId>,
+        entry: EntryId,
+        all: impl Iterator<Item = &'d Dispatch> + Clone,
+    ) {
+        // A replica of 0.4.0 takes nothing but a notice, which it will send to no node.
+        let empty = Item::Notice(Notice { entry: Some((0, entry)), ..Notice::default() });
+        let dispatches = RecordedDispatches {
+            items: encode_items(&Vec::from_iter(all.clone().map(|one| (0, Arc::clone(&one.parcel))))),
+            addresses: all.map(|one| one.addresses(self.me)).collect(),
+        };
+        let recorded = Recorded { arrived, notice: Some((empty, Vec::new())) };
+        effect::write_notices(effects, &(recorded, Numbered(dispatches)));
     }
 }
 
 impl Replication {
-    /// The notice of the current command, which is begun if there is none.
-    pub(crate) fn draft(&mut self, state: &State) -> &mut Draft {
+    fn notices_of(&mut self, state: &State) -> &mut Notices {
         let notices = self.notices.get_or_insert_default();
         notices.me = state.cluster.me();
-        notices.draft.get_or_insert_default()
+        notices.uplink.get_or_insert_with(|| Arc::clone(&state.audience.uplink));
+        notices
+    }
+
+    /// The notice of the current command, which is begun if there is none.
+    pub(crate) fn draft(&mut self, state: &State) -> &mut Draft {
+        self.notices_of(state).draft.get_or_insert_with(|| {
+            // A notice that waits holds others up. So all nodes with subscribers need it, or they would get different orders.
+            let mut draft = Draft::default();
+            state.add_listeners(&mut draft.targets);
+            draft
+        })
     }
 
     /// The notice of the current command, if it has one.
@@ -167,12 +232,46 @@ impl Replication {
             return;
         };
         draft.notice.entry = Some((partition, entry));
-        let targets = draft.targets.iter().map(|outbox| (Arc::clone(outbox), outbox.process())).collect();
-        let kept = Kept { entry, parcel: seal(draft.notice), targets, sent: None };
+        let addresses =
+            draft.targets.iter().map(|outbox| (outbox.node_or(notices.me), outbox.process())).collect();
+        let kept = Kept { entry, cargo: Cargo::Notice(seal(draft, notices.me), addresses), sent: None };
         notices.prune();
         let arrived = notices.arrived.take();
-        notices.write(&mut self.effects, arrived, Some(&kept));
+        notices.write(&mut self.effects, arrived, &kept);
         notices.kept.push_back(kept);
+    }
+
+    /// At the hub, between two commands: gives `all` these dispatches the next places in the order of messages, and sends them.
+    pub(crate) fn pass_on(&mut self, state: &State, partition: u8, all: Vec<Dispatch>) -> Passage {
+        debug_assert!(self.role == Role::Primary);
+        let (mut entry, replicas) = (self.last_entry(), self.replicas.len());
+        let next = EntryId { epoch: self.epoch, sequence: self.sequence + 1 };
+        let mut effects = std::mem::take(&mut self.effects);
+        let notices = self.notices_of(state);
+        notices.prune();
+        // What only one node wants needs no record, as no other can disagree with it. But a successor must not send later items
+        // without it: that node would then take it for a duplicate.
+        let pending = || notices.kept.iter().flat_map(Kept::unrecorded).chain(&all);
+        let bytes = || pending().map(|one| one.parcel.bytes).sum::<usize>();
+        let is_recorded = replicas > 0
+            && all.iter().any(Dispatch::is_shared)
+            && crate::memory::has_room(bytes() * (EXTRA_COPIES + 2 + replicas));
+        if is_recorded {
+            entry = next;
+            notices.write_dispatches(&mut effects, notices.arrived, entry, pending());
+            notices.arrived = None;
+            for kept in &mut notices.kept {
+                if let Cargo::Dispatches { is_recorded, .. } = &mut kept.cargo {
+                    *is_recorded = true;
+                }
+            }
+        }
+        notices.kept.push_back(Kept { entry, cargo: Cargo::Dispatches { all, is_recorded }, sent: None });
+        self.effects = effects;
+        self.commit_with(partition, super::Haste::NowUnawaited);
+        let sent = self.notices.as_ref().and_then(|notices| notices.kept.back()?.sent.as_ref());
+        let (replicas, arrivals) = sent.expect("a primary sends what it keeps");
+        Passage { replicas: replicas.of_replicas(), arrivals: arrivals.clone() }
     }
 
     /// Queues the unsent invalidations and notices. The notices wait in their outboxes until the last entry is safe.
@@ -188,7 +287,7 @@ impl Replication {
             notices.send_kept(waits.of_replicas());
         }
         if let Some(draft) = notices.draft.take() {
-            notices.arrivals.extend(&queue(&seal(draft.notice), draft.targets.iter(), &waits));
+            notices.arrivals.extend(&submit(notices.uplink.as_ref(), seal(draft, notices.me), &waits));
         }
     }
 
@@ -210,25 +309,29 @@ impl Replication {
 
     /// Applies an [effect](Recorded) at a replica; `None` if it cannot be read.
     pub(crate) fn apply_notices(&mut self, state: &State, effect: &[u8]) -> Option<()> {
-        let Recorded::<Item> { arrived, notice } = postcard::from_bytes(effect).ok()?;
-        let notices = self.notices.get_or_insert_default();
-        notices.me = state.cluster.me();
+        let (Recorded::<Item> { arrived, notice }, Numbered::<RecordedDispatches>(dispatches)) =
+            postcard::from_bytes(effect).ok()?;
+        let notices = self.notices_of(state);
         notices.kept.drain(..notices.kept.partition_point(|kept| Some(kept.entry) <= arrived));
-        if let Some((item, nodes)) = notice {
-            let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
-            let targets = nodes
-                .into_iter()
-                .filter_map(|(node, process)| Some((state.outbox_of(node)?, process)))
-                .collect();
-            notices.kept.push_back(Kept { entry, parcel: Parcel::new(item), targets, sent: None });
-        }
+        let Some((item, nodes)) = notice else { return Some(()) };
+        let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
+        let cargo = if dispatches.items.is_empty() {
+            let addresses = Addresses::from_iter(nodes);
+            Cargo::Notice(Parcel::routed(item, Route::new(Some(addresses.clone()))), addresses)
+        } else {
+            let items = decode_items(&dispatches.items).ok()?.all.into_iter().zip(&dispatches.addresses);
+            let all = items
+                .map(|((_, item, route), to)| Dispatch::recorded(state, Parcel::routed(item, route), to));
+            Cargo::Dispatches { all: all.collect(), is_recorded: true }
+        };
+        notices.kept.push_back(Kept { entry, cargo, sent: None });
         Some(())
     }
 
     /// Appends the effects that give another copy the notices that may not have arrived.
     pub(crate) fn write_notices(&self, effects: &mut Vec<u8>) {
         if let Some(notices) = &self.notices {
-            notices.kept.iter().for_each(|kept| notices.write(effects, None, Some(kept)));
+            notices.kept.iter().for_each(|kept| notices.write(effects, None, kept));
         }
     }
 
@@ -245,7 +348,10 @@ impl Replication {
             if let Some(arrived) = notices.arrived.take()
                 && !self.replicas.is_empty()
             {
-                notices.write(&mut self.effects, Some(arrived), None);
+                effect::write_notices(
+                    &mut self.effects,
+                    &Recorded::<Item> { arrived: Some(arrived), notice: None },
+                );
             }
             self.commit_with(partition, super::Haste::NowUnawaited);
         }
@@ -253,23 +359,16 @@ impl Replication {
     }
 }
 
-/// Puts `parcel` into the outboxes of all `targets`, to be sent once the replicas in `waits` have acknowledged.
-fn queue<'o>(
-    parcel: &Arc<Parcel>,
-    targets: impl Iterator<Item = &'o Arc<Outbox>>,
-    waits: &Waits,
-) -> Arrivals {
-    let mut arrivals = Arrivals::default();
-    for outbox in targets {
-        let number = outbox.push(Arc::clone(parcel), waits.of_replicas());
-        arrivals.add(outbox, number);
-    }
+/// Puts `parcel` into the `uplink`, to be sent once the replicas in `waits` have acknowledged.
+fn submit(uplink: Option<&Arc<Outbox>>, parcel: Arc<Parcel>, waits: &Waits) -> Arrivals {
+    let (uplink, mut arrivals) = (uplink.expect("there is a notice"), Arrivals::default());
+    arrivals.add(uplink, uplink.submit(parcel, waits.of_replicas()));
     arrivals
 }
 
-/// Turns a finished notice into a parcel that outboxes can share.
-fn seal(mut notice: Notice) -> Arc<Parcel> {
+/// Turns a finished notice of the node `me` into a parcel.
+fn seal(Draft { mut notice, targets }: Draft, me: NodeId) -> Arc<Parcel> {
     notice.keys = super::sorted_unique(notice.keys);
     notice.messages.shrink_to_fit();
-    Parcel::new(Item::Notice(notice))
+    Parcel::routed(Item::Notice(notice), Route::new(targets.addresses(me)))
 }

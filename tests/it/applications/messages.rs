@@ -3,6 +3,7 @@
 //! Checks without a fault share a cluster with the others of their topic. They run on Redis first, which shows that they
 //! expect the right thing.
 
+mod agreement;
 mod counts;
 mod failover;
 mod fields;

@@ -37,7 +37,16 @@ impl Node {
     }
 
     fn release(&mut self, by: u64, steps: &[ReleasedRequest]) {
-        self.order.release(client(by), steps, 1, &mut |message| self.heard.push(text_of(message)));
+        self.order.release(client(by), steps, &mut |message| self.heard.push(text_of(message)));
+    }
+
+    /// Gets the releases of these `abandoned` holds.
+    fn release_abandoned(&mut self, abandoned: &[(Publisher, Vec<u64>)]) {
+        for (Publisher { node, client, .. }, holds) in abandoned {
+            let steps = Vec::from_iter(holds.iter().copied().map(step));
+            let deliver = &mut |message: &Message| self.heard.push(text_of(message));
+            self.order.release_abandoned(Absentee { node: *node, client: *client }, &steps, deliver);
+        }
     }
 }
 
@@ -98,29 +107,34 @@ fn the_transaction_of_a_dead_node_waits_for_all_its_parts() {
         messages: Vec::from_iter(text.map(|text| Message::published(Kind::Channel, b"c", text.as_bytes()))),
         parts: Some(Box::new(Parts { count: 2, nodes: vec![7] })),
     };
-    // The second node cannot count on all parts.
-    for (me, expected) in [(7, ["published", "next"]), (8, ["next", "published"])] {
-        let mut node = Node::default();
-        let arrive = |node: &mut Node, notice, is_gone| {
-            let deliver = &mut |message: &Message| node.heard.push(text_of(message));
-            node.order.take(&notice, notice.publisher, 0, deliver);
-            node.order.release_if_orphaned(client(1), is_gone, me, deliver);
-        };
-        arrive(&mut node, part(10, None), true);
-        node.event(2, None, 10, "next");
-        // The first node remembers the death, although another process runs there by now.
-        arrive(&mut node, part(20, Some("published")), me == 8);
-        assert_eq!(node.heard, expected);
-        assert!(node.order.is_empty());
-    }
+    let mut node = Node::default();
+    let arrive = |node: &mut Node, notice, is_gone| {
+        node.order.take(&notice, notice.publisher, 0, &mut |message| node.heard.push(text_of(message)));
+        node.order.check_orphan(client(1), is_gone);
+        let abandoned = node.order.take_abandoned();
+        node.release_abandoned(&abandoned);
+    };
+    arrive(&mut node, part(10, None), true);
+    node.event(2, None, 10, "next");
+    // The node remembers the death, although another process runs there by now.
+    arrive(&mut node, part(20, Some("published")), false);
+    assert_eq!(node.heard, ["published", "next"]);
+    assert!(node.order.is_empty());
 }
 
 #[test]
-fn a_notice_whose_release_is_overdue_is_delivered() {
+fn an_overdue_notice_is_delivered_with_the_first_release_that_names_it() {
     let mut node = Node::default();
     node.event(1, Some(1), 10, "old");
     node.event(2, Some(1), 20, "new");
-    node.order.release_overdue(|since_ns| since_ns < 2, 1, &mut |message| node.heard.push(text_of(message)));
+    node.order.check_overdue(10, 8);
+    let abandoned = node.order.take_abandoned();
+    assert!(node.heard.is_empty(), "other nodes would deliver it at another point");
+    node.release_abandoned(&abandoned);
+    assert_eq!(node.heard, ["old"]);
+
+    node.event(1, Some(2), 10, "next");
+    node.release_abandoned(&abandoned);
     assert_eq!(node.heard, ["old"]);
 }
 
