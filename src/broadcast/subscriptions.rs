@@ -3,7 +3,7 @@
 //! A node opens a link for this to each member that is up, and sends on that. A member that is down, as while it loads its files,
 //! is reached by the link that it has opened itself. So is a gateway. Each batch of items is a request, whose answer acknowledges it.
 
-use crate::cluster::gateways::is_gateway;
+use crate::cluster::gateways::{self, is_gateway};
 use crate::cluster::link::{CallError, Frame, Reply, Sender};
 use crate::process::until_due;
 use crate::state::State;
@@ -30,6 +30,8 @@ use tokio::time::{sleep, timeout};
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often silent nodes and overdue notices are looked for. Replies wait for a silent gateway, so it is twice as often beside those.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the acknowledgement of a message waits at most for new subscriptions. A silent member must not make a gateway seem silent too.
+const BEGINNING_TIMEOUT: Duration = Duration::from_nanos(gateways::LEASE_NS / 2);
 /// No further batch is sent while so many bytes are unacknowledged.
 const WINDOW_BYTES: usize = 4 << 20;
 
@@ -42,6 +44,11 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         let (map, wishes) = (state.cluster.map(), state.audience.wishes.get());
         let neighbours = upkeep.look(state, &map);
+        // A client that has gone no longer waits for its subscriptions.
+        let (beginnings, made) = (&state.audience.beginnings, state.audience.beginnings.made());
+        if beginnings.are_on_their_way() && state.interest_on_its_way().is_some_and(|it| it.are_done()) {
+            beginnings.note_known(made);
+        }
         // Both lists have the order in which the neighbours were added.
         let mut unserved = neighbours.iter().peekable();
         for (_, tasks) in
@@ -70,8 +77,18 @@ async fn deliver_own(state: Arc<State>) {
     loop {
         let batch = poll_fn(|task| outbox.poll_batch(task)).await;
         batch.items.iter().for_each(|(_, parcel)| state.deliver_own(parcel));
+        if batch.items.iter().any(|(_, parcel)| parcel.item.has_messages()) {
+            before_acknowledging(&state).await;
+        }
         outbox.acknowledge(batch.last);
         tokio::task::yield_now().await;
+    }
+}
+
+/// Waits until all nodes know the subscribers that may have heard a message (`state/pubsub/beginning.rs`).
+async fn before_acknowledging(state: &State) {
+    if state.audience.beginnings.are_on_their_way() {
+        let _ = timeout(state.cluster.stretched(BEGINNING_TIMEOUT), told(state)).await;
     }
 }
 
@@ -162,7 +179,7 @@ pub(super) async fn send_on(
 }
 
 /// Takes in a `frame` of another node, on a link of this `opener`.
-pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener) {
+pub(crate) fn take(state: &Arc<State>, sender: &Sender, frame: &Frame, opener: Opener) {
     let peer = sender.peer();
     // It tries again, and this node has a newer map by then.
     let Some(node) = state.audience.neighbour(peer.node).filter(|node| node.attach(state, sender, opener))
@@ -171,8 +188,16 @@ pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener
     };
     match notice::decode_items(&frame.payload) {
         Ok(items) => {
+            let has_messages = items.all.iter().any(|(_, item, _)| item.has_messages());
             node.receive(state, peer.incarnation, items);
-            sender.reply(frame.id, &[]);
+            if !has_messages || !state.audience.beginnings.are_on_their_way() {
+                return sender.reply(frame.id, &[]);
+            }
+            let (state, sender, id) = (Arc::clone(state), sender.clone(), frame.id);
+            spawn_local(async move {
+                before_acknowledging(&state).await;
+                sender.reply(id, &[]);
+            });
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
     }
@@ -180,6 +205,7 @@ pub(crate) fn take(state: &State, sender: &Sender, frame: &Frame, opener: Opener
 
 /// Waits until all nodes that are up know the subscriptions of this one.
 pub(crate) async fn told(state: &State) {
+    let made = state.audience.beginnings.made();
     loop {
         let seen = state.audience.contacts.get();
         let Some(mut arrivals) = state.interest_on_its_way() else {
@@ -189,7 +215,7 @@ pub(crate) async fn told(state: &State) {
         poll_fn(|task| arrivals.poll(task)).await;
         // They also end if their items are dropped.
         if state.interest_on_its_way().is_some() {
-            return;
+            return state.audience.beginnings.note_known(made);
         }
     }
 }

@@ -71,6 +71,9 @@ impl Connection {
         }
         let held = Duration::from_millis(std::mem::take(&mut self.held_ms).into());
         let mut until = Instant::now() + (REQUEST_TIMEOUT - held);
+        if self.flight.is_none() && self.worker.state.audience.beginnings.are_pending() {
+            Box::pin(self.await_subscribers(until)).await;
+        }
         if self.flight.is_none() && !self.client.pipeline.forwarded.is_empty() {
             self.await_releases(until).await;
         }

@@ -26,6 +26,28 @@ impl Connection {
         }
     }
 
+    /// If its requests may be heard, waits until the subscriptions that this node has got before them have begun. That ends at the latest
+    /// with their deadline `until`, by when those subscribers have given up.
+    pub(super) async fn await_subscribers(&mut self, until: Instant) {
+        let (state, client) = (&self.worker.state, &mut self.client);
+        let messages = client.conditions.messages.as_ref();
+        if client.request.put_off.is_some() && messages.is_some_and(|it| it.may_have_gap) {
+            return;
+        }
+        // If it still has one, its own subscription was refused.
+        client.request.put_off = None;
+        let may_be_heard = client.has_steps()
+            || messages.is_some_and(|it| it.interest == Some(Interest::More))
+            || client.pipeline.forwarded.iter().any(|request| request.may_be_heard(state));
+        let begun = async {
+            state.audience.beginnings.all_made().await;
+            subscriptions::told(state).await;
+        };
+        if may_be_heard {
+            patience::await_until(&state.cluster, until, begun).await;
+        }
+    }
+
     /// Ends a batch whose requests are all answered: has its messages and subscriptions reach the other nodes, and takes in the
     /// invalidations that it has caused. If a node neither answers nor is marked down, the connection is closed.
     pub(super) async fn settle_messages(&mut self) {

@@ -365,6 +365,7 @@ impl Connection {
             self.note_progress(turn);
         }
         self.client.request.horizon = None;
+        self.client.request.put_off = None;
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked
         {

@@ -136,6 +136,10 @@ fn forward_in_turn(
         return Some(Flow::Contended);
     }
     if flow.is_none() && row.command.may_change() {
+        if messages::follows_subscriber(context, [row.command].into_iter()) {
+            context.client.request.reads_copy = false;
+            return Some(Flow::Contended);
+        }
         waves::note_own_change(context, &[(row, args)], held);
     }
     flow

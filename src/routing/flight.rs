@@ -65,6 +65,7 @@ impl Flight {
         let requests = &client.pipeline.forwarded;
         worker.state.cluster.is_settled()
             && worker.state.releases_ahead().is_none()
+            && !worker.state.audience.beginnings.are_pending()
             && requests.iter().all(|request| is_plain(&worker.state, request))
             && run::sendable(&worker.state, requests) == requests.len()
     }

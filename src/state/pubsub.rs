@@ -9,6 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `audience.rs`, `remote_subscribers.rs`, `census.rs` | know the subscriptions of all nodes |
+//! | `beginning.rs` | has requests wait for new subscriptions |
 //! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
 //! | `outbox.rs` | keeps them for a node until it has them |
 //! | `hub.rs`, `relay.rs` | pass them through one node, which gives them their order, and drop duplicates |
@@ -17,6 +18,7 @@
 //! | `order.rs`, `delivery.rs` | put notices in order, and close the subscribers that may have missed one |
 
 pub(crate) mod audience;
+pub(crate) mod beginning;
 pub(crate) mod census;
 mod delivery;
 pub(crate) mod hub;

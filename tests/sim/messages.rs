@@ -1,7 +1,8 @@
 //! Clients that publish, plainly and in transactions and scripts, and clients that subscribe. What must hold:
 //!
 //! - No message arrives twice, and none that was refused.
-//! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed.
+//! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed,
+//!   or that has reached its node after its SUBSCRIBE.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
 //! - All subscribers get their common messages in the same order, also across channels.
 
@@ -28,6 +29,8 @@ pub struct Messages {
 struct Subscriber {
     session: Session,
     channels: &'static [&'static str],
+    /// When its SUBSCRIBE has reached its node, and when it got the reply.
+    arrived: u64,
     confirmed: u64,
 }
 
@@ -37,8 +40,10 @@ struct Message {
     key: Option<String>,
     /// Its connection, if it has to keep its order.
     publisher: Option<usize>,
-    /// When its pipeline was sent, and when that ended.
+    node: usize,
+    /// When its pipeline was sent, has reached that node, and has ended.
     sent: u64,
+    arrived: u64,
     ended: u64,
     said: Said,
 }
@@ -60,7 +65,12 @@ fn subscribe(w: &mut World, session: Session) {
             if !replies.are_complete() {
                 return sessions::go_on(w, PAUSE_MS, subscribe);
             }
-            w.messages.subscribers.push(Subscriber { session: session.clone(), channels, confirmed: w.now });
+            w.messages.subscribers.push(Subscriber {
+                session: session.clone(),
+                channels,
+                arrived: session.socket.borrow().arrived,
+                confirmed: w.now,
+            });
             listen(w, session);
         },
     );
@@ -114,7 +124,9 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
                 channel,
                 key,
                 publisher: is_ordered.then_some(publisher),
+                node: session.node(),
                 sent: replies.sent,
+                arrived: session.socket.borrow().arrived,
                 ended: w.now,
                 said,
             };
@@ -132,7 +144,7 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
 pub fn check(w: &mut World) {
     let Messages { published, subscribers } = std::mem::take(&mut w.messages);
     check_agreement(&published, &subscribers);
-    for Subscriber { session, channels, confirmed } in subscribers {
+    for Subscriber { session, channels, arrived, confirmed } in subscribers {
         let at = session.node();
         let mut heard = BTreeSet::new();
         let mut latest = BTreeMap::new();
@@ -152,7 +164,8 @@ pub fn check(w: &mut World) {
             // A subscriber that was closed may lack the last messages, but none before a later one of their publisher.
             let is_followed =
                 message.publisher.is_some_and(|publisher| latest.get(&publisher) > Some(number));
-            let is_due = message.sent > confirmed
+            let is_later = message.sent > confirmed || (message.node == at && message.arrived > arrived);
+            let is_due = is_later
                 && channels.contains(&message.channel)
                 && matches!(message.said, Said::Reply(_))
                 && (session.is_open(w) || is_followed);

@@ -27,6 +27,8 @@ pub struct Connection {
     end: Option<ProgramEnd>,
     input: Vec<u8>,
     pipeline: Option<Pipeline>,
+    /// When its last pipeline has reached the node.
+    pub arrived: u64,
     /// How many replies have arrived.
     pub replies: usize,
     /// The pushes that its client has not taken, each with the number of replies before it.
@@ -89,6 +91,7 @@ pub fn send(
         command.as_args().write_request(&mut bytes);
     }
     end.send(bytes);
+    connection.arrived = w.now;
     assert!(connection.pipeline.is_none(), "a client waits for its replies");
     connection.pipeline = Some(Pipeline { sent: w.now, len, replies: Vec::new(), then: Box::new(then) });
 }

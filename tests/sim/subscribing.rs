@@ -1,4 +1,4 @@
-//! The first subscriber of a node, of which a publisher's node learns later than the primary of the publisher's keys.
+//! The first subscriber of a node, of which some other node learns late.
 
 use crate::lists::{element, name};
 use crate::sessions::{self, Session, Workload};
@@ -81,4 +81,56 @@ fn requests_after_the_confirmation_keep_the_order_of_their_connection() {
     scene.publish("", &[3]);
     scene.publish("-other", &[4]);
     assert_eq!(scene.heard(), [1, 2, 3, 4]);
+}
+
+/// The node `uninformed` learns only after 100 ms of a subscription that has just reached its node.
+fn before_the_confirmation(uninformed: usize, publisher: usize) -> Scene {
+    let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
+    w.run_ms(1000);
+    let nth = w.clients.keys.iter().position(|key| checks::serves(&w, PRIMARY, key.partition));
+    let key = name(&w, "topic", nth.expect("a key of each node"));
+    let publisher = sessions::connect_to(&w, publisher);
+    let mut scene = Scene { subscriber: sessions::connect_to(&w, SUBSCRIBER), publisher, w, key };
+    // The first message after a pause goes to all nodes, so each node has one now.
+    for at in 0..3 {
+        let session = sessions::connect_to(&scene.w, at);
+        send(&mut scene.w, &session, vec!["PUBLISH other 0".into()]);
+    }
+    scene.await_replies();
+    scene.w.net.stalls.insert((SUBSCRIBER, uninformed), scene.w.now + 100 * MS);
+    scene.subscriber = subscribe(&mut scene.w, SUBSCRIBER);
+    scene.w.run_ms(5);
+    scene
+}
+
+#[test]
+fn a_request_that_follows_a_subscription_at_its_node_is_heard() {
+    let mut scene = before_the_confirmation(PRIMARY, SUBSCRIBER);
+    // The stall must not delay the request itself.
+    scene.w.net.stalls.clear();
+    scene.publish("", &[1, 2]);
+    assert_eq!(scene.heard(), [1, 2]);
+}
+
+/// The publisher's node knows the subscriber, and the primary does not.
+#[test]
+fn a_subscriber_that_has_heard_a_request_hears_the_next_one() {
+    let Scene { mut w, publisher, subscriber, key } = before_the_confirmation(PRIMARY, PUBLISHER);
+    let next = ["MULTI".into(), format!("INCR {key}"), "PUBLISH news 2".into(), "EXEC".into()];
+    sessions::send(&mut w, publisher.clone(), vec!["PUBLISH news 1".into()], |w, (session, _)| {
+        send(w, &session, next.into());
+    });
+    assert_eq!(Scene { w, publisher, subscriber, key }.heard(), [1, 2]);
+}
+
+/// The first message after a pause goes to all nodes, although the publisher's node knows no subscriber.
+#[test]
+fn a_subscriber_that_hears_the_start_of_a_pipeline_hears_all_of_it() {
+    let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
+    w.run_ms(2000);
+    w.net.stalls.insert((SUBSCRIBER, PUBLISHER), w.now + 100 * MS);
+    let (subscriber, publisher) = (subscribe(&mut w, SUBSCRIBER), sessions::connect_to(&w, PUBLISHER));
+    w.run_ms(5);
+    send(&mut w, &publisher, (1..=3).map(|number| format!("PUBLISH news {number}")).collect());
+    assert_eq!(Scene { w, publisher, subscriber, key: String::new() }.heard(), [1, 2, 3]);
 }

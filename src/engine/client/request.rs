@@ -65,6 +65,8 @@ pub struct InFlight {
     pub(crate) is_import_refused: bool,
     /// The node's horizon at a time when the request had arrived, if it has had to wait: see `place/locked.rs`.
     pub(crate) horizon: Option<crate::state::transaction::Place>,
+    /// Set while it waits to subscribe, and later requests of all connections wait for it.
+    pub(crate) put_off: Option<crate::state::pubsub::beginning::PutOff>,
     /// Whether it reads this node's copies.
     pub(crate) reads_copy: bool,
     /// Whether its script has just been aborted on a replica, and has to run again at the primaries.

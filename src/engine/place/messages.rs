@@ -1,11 +1,14 @@
 //! Where and when the commands of pub/sub run, and which forwarded requests have their messages held (`settle/messages.rs`).
 
-use super::forwarded::Part;
+use super::forwarded::{Form, Forwarded, Part};
 use super::whole::shared;
+use crate::config::notify;
 use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
-use crate::engine::table::Row;
+use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::{self, Row};
+use crate::state::State;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -20,6 +23,9 @@ pub(super) enum Placement {
 /// Places a client's request of pub/sub.
 #[inline(never)]
 pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
+    if follows_subscriber(context, [row.command].into_iter()) {
+        return Placement::Later;
+    }
     let (state, client, command) = (context.state, &mut *context.client, row.command);
     if shared(command).is_some() {
         if !state.is_in_touch() {
@@ -29,14 +35,49 @@ pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
         if state.counts_subscribers() {
             return Placement::Here;
         }
-    } else if !client.pipeline.forwarded.is_empty()
-        || (command.is(Fact::AddsSubscriptions) && client.puts_off_subscribing(state))
-    {
+    } else if !client.pipeline.forwarded.is_empty() {
         return Placement::Later;
     }
     // Wait for the client's earlier messages to arrive. It must get exactly those that it was subscribed to when it
     // sent them, so its subscriptions cannot change yet. Nor may a PUBLISH that goes to all nodes overtake them.
-    if client.has_messages_on_their_way() { Placement::Later } else { Placement::AsUsual }
+    let waits = client.has_messages_on_their_way()
+        || (command.is(Fact::AddsSubscriptions) && client.puts_off_subscribing(state));
+    if waits { Placement::Later } else { Placement::AsUsual }
+}
+
+/// Whether a request that would run these `commands` here has to wait for a subscription that is put off. If so, this sets up the wait.
+#[inline]
+pub(super) fn follows_subscriber<'c>(
+    context: &mut RequestContext,
+    mut commands: impl Iterator<Item = &'c Command>,
+) -> bool {
+    let state = context.state;
+    let waits = state.audience.beginnings.are_put_off()
+        && !context.client.is_peer()
+        && commands.any(|command| may_be_heard(state, command));
+    if waits {
+        context.client.await_interest(Interest::More);
+    }
+    waits
+}
+
+/// Whether a `command` may publish anything, or cause an event that is published.
+fn may_be_heard(state: &State, command: &Command) -> bool {
+    command.may_change()
+        && (command.flags.any(flag::PUBSUB | flag::SCRIPT) || state.notifies(notify::CHANNELS))
+}
+
+impl Forwarded {
+    /// Whether any of its commands [may be heard](may_be_heard).
+    pub(crate) fn may_be_heard(&self, state: &State) -> bool {
+        let of_part = |part: &Part| match part.form {
+            Form::Memcached => !part.is_repeatable && state.notifies(notify::CHANNELS),
+            _ => (part.requests.iter().filter_map(|args| table::find(args.as_args()).ok()))
+                .any(|row| may_be_heard(state, row.command)),
+        };
+        let mut distributed = self.distributed.iter().flat_map(|distributed| &distributed.requests);
+        self.parts.iter().any(of_part) || distributed.any(|(row, _)| may_be_heard(state, row.command))
+    }
 }
 
 /// Whether the keyspace events of a request with these `parts`, which is about to be forwarded, are to be held.

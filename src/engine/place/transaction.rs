@@ -49,6 +49,9 @@ pub(crate) fn forward_transaction(
     {
         return Some(Flow::Contended);
     }
+    if super::messages::follows_subscriber(context, queued(multi).map(|(row, _)| row.command)) {
+        return Some(Flow::Contended);
+    }
     let wave = match when(context, multi, held) {
         When::Now => None,
         When::InWave(wave) => Some(wave),

@@ -60,14 +60,12 @@ pub(crate) enum Interest {
 impl Messages {
     /// Releases the steps of the connection `client`.
     pub(crate) fn release(mut self, state: &State, client: u64) -> Arrivals {
-        if self.steps.is_empty() {
-            return Arrivals::default();
+        // This node may have learned of further subscribers while it waited, and they may have heard its earlier messages.
+        for message in self.steps.iter().flat_map(|(_, step)| &step.messages) {
+            state.find_targets(message, &mut self.targets);
         }
-        // This node may have learned of further subscribers while it waited.
-        if self.interest == Some(Interest::More) {
-            for message in self.steps.iter().flat_map(|(_, step)| &step.messages) {
-                state.find_targets(message, &mut self.targets);
-            }
+        if self.targets.is_empty() && self.steps.iter().all(|(_, step)| step.holds.is_empty()) {
+            return Arrivals::default();
         }
         // The outboxes keep that memory from here on.
         self.permit.set(0);
@@ -120,6 +118,8 @@ impl Client {
         if state.cluster.is_on() {
             if change == Interest::More {
                 state.want_listing();
+                state.audience.beginnings.note_made();
+                self.request.put_off = None;
             }
             self.await_interest(change);
         }
@@ -141,6 +141,7 @@ impl Client {
         let waits = !self.shared.is_subscribed() && self.hears_other_nodes(state) && state.may_be_given_up();
         if waits {
             state.want_listing();
+            self.request.put_off = Some(state.audience.beginnings.put_off());
             self.conditions.messages.get_or_insert_default().may_have_gap = true;
         }
         waits
@@ -237,7 +238,10 @@ fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once:
         client.await_interest(Interest::More);
         return client.add_step(ReleasedRequest { messages, ..ReleasedRequest::default() }, &targets);
     }
-    messages.retain(|message| state.find_targets(message, &mut targets));
+    // Whoever hears an earlier message must hear these too, so their nodes are found once that has arrived.
+    if at_once.is_some() || !client.has_messages_on_their_way() {
+        messages.retain(|message| state.find_targets(message, &mut targets));
+    }
     if messages.is_empty() {
         return;
     }

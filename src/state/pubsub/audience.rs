@@ -7,6 +7,7 @@
 //! A listed gateway tells the members its subscriptions, but is told none: the hub finds the nodes for its messages (`hub.rs`).
 
 use super::Kind;
+use super::beginning::Beginnings;
 use super::neighbour::Neighbour;
 use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::Sequencer;
@@ -42,6 +43,7 @@ pub(crate) struct Audience {
     pub(crate) uplink: Arc<Outbox>,
     /// The number of the last release in it that no reply has waited for.
     unawaited: AtomicU64,
+    pub(crate) beginnings: Beginnings,
     pub(super) uplinks: Mutex<Uplinks>,
     /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
     pub(super) lacks_gateways: AtomicBool,

@@ -281,6 +281,11 @@ pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Items> {
 }
 
 impl Item {
+    /// Whether subscribers may hear anything when it arrives.
+    pub(crate) fn has_messages(&self) -> bool {
+        matches!(self, Item::Notice(_) | Item::Release(..) | Item::Relayed(_))
+    }
+
     /// Whether the receiver's clients miss anything if it is dropped, and an [`Item::Begin`] follows.
     pub(super) fn is_news(&self) -> bool {
         match self {

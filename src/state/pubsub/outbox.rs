@@ -312,6 +312,10 @@ impl Outbox {
 pub(crate) struct Targets(SmallVec<[Arc<Outbox>; 3]>);
 
 impl Targets {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn contains(&self, outbox: &Arc<Outbox>) -> bool {
         self.iter().any(|other| Arc::ptr_eq(other, outbox))
     }

@@ -37,6 +37,28 @@ fn messages_pass_between_gateways_and_nodes_and_are_counted() {
     }
 }
 
+/// redis-py does not wait for the reply to SUBSCRIBE, and a gateway takes a while to be listed for its first one.
+#[test]
+fn the_first_subscriber_of_a_gateway_hears_what_is_sent_there_next() {
+    let cluster = Cluster::start(3);
+    load_function(&mut cluster.nodes[0].connect());
+    let keys = Vec::from_iter(cluster.nodes.iter().map(|node| key_at(node, "key")));
+    for (shape, used) in [(Shape::Plain, 0), (Shape::Script, 1), (Shape::Multi, 3)] {
+        let gateway = gateway(&cluster, &["--workers", "1"]);
+        let [mut subscriber, mut publisher] = [(); 2].map(|()| gateway.connect());
+        assert_eq!(says(&mut subscriber, "PING"), "+PONG");
+        subscriber.send(&["SUBSCRIBE", "news"]).expect("sent");
+        // The only worker has read the subscription by the time of this reply.
+        assert_eq!(says(&mut publisher, "PING"), "+PONG");
+        let mut commands = Vec::from_iter(keys[..used].iter().map(|key| format!("INCR {key}")));
+        commands.push("PUBLISH news first".into());
+        assert_eq!(shape.run(&mut publisher, &keys[..used], &commands).int(), Some(1), "{shape:?}");
+        assert_eq!(next(&mut subscriber), "[\"subscribe\" \"news\" :1]");
+        assert_eq!(next(&mut subscriber), "[\"message\" \"news\" \"first\"]");
+        assert_eq!(says(&mut subscriber, "UNSUBSCRIBE"), "[\"unsubscribe\" \"news\" :0]");
+    }
+}
+
 #[test]
 fn caching_clients_hear_of_changes_and_flushes() {
     let cluster = Cluster::start(3);
