@@ -111,8 +111,11 @@ impl Connection {
             None => {}
         }
         let mut arrivals = self.release_messages();
+        let state = &self.worker.state;
         if let Some(tracked) = &self.client.tracking {
             tracked.tracker.flush(&mut arrivals);
+            // It may have read a write of this node whose invalidations are still waiting for their turn.
+            state.audience.own.add_invalidations(&mut arrivals);
         }
         poll_fn(|task| arrivals.poll(task)).await;
     }

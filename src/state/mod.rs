@@ -347,7 +347,9 @@ impl State {
         // The node that published a change reports it to caching clients, and a recorded change is reported
         // once it is applied.
         if self.tracking.is_active() && !keyspace::events::is_silent() && !keyspace::events::is_recording() {
-            self.tracking.changed(partition, db, key, by);
+            let has_replicas = partition.replication.as_ref().is_some_and(|own| !own.replicas.is_empty());
+            let waits = has_replicas && partition.is_led() && self.cluster.read_leases.may_have_readers(db);
+            self.tracking.written(partition, db, key, by, waits.then_some(&self.audience.own));
         }
     }
 

@@ -3,15 +3,18 @@
 //! - A client that has changed a key no longer has it in its cache when it gets the reply.
 //! - In the end, no client that is still connected has a stale value. It reads no key that it has cached, so it would keep one whose
 //!   invalidation it has missed.
+//! - After an invalidation, no node answers with the old value.
 
 use crate::consensus::place;
 use crate::lists::name;
-use crate::sessions::{self, Session};
+use crate::sessions::{self, Session, Workload};
 use crate::sockets::Said;
-use crate::world::World;
+use crate::world::{MS, Setting, World};
 use crate::{checks, expiry};
 use shoal::internals::state::keyspace::partition::partition_of;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 const KEYS: usize = 6;
 const PAUSE_MS: u64 = 100;
@@ -94,5 +97,56 @@ pub fn check(w: &mut World) {
             let is_fresh = crate::lists::decode(reply).text() == keys.get(key).map(Vec::as_slice);
             assert!(is_fresh, "a client of n{} keeps a stale {}", session.node(), key.escape_ascii());
         }
+    }
+}
+
+/// Sends `lines`, and returns the last reply once it has come.
+fn exchange(w: &mut World, session: &Session, lines: &[&str]) -> Said {
+    let said = Rc::new(RefCell::new(None));
+    let heard = Rc::clone(&said);
+    sessions::send(
+        w,
+        session.clone(),
+        lines.iter().map(|line| (*line).into()).collect(),
+        move |_, (_, mut replies)| {
+            heard.replace(replies.all.pop());
+        },
+    );
+    w.run_while(|_| said.borrow().is_none().then(|| "it is not answered".into()));
+    said.take().expect("it has come")
+}
+
+#[test]
+fn after_an_invalidation_a_replica_does_not_answer_with_the_old_value() {
+    for (write, cached_at) in
+        ["SET # 2", "DEL #", "FLUSHALL"].into_iter().flat_map(|write| [0, 1, 2].map(|at| (write, at)))
+    {
+        let usual = Setting::with_workload(1, Workload::Messages);
+        let mut w =
+            crate::start_calm(Setting { nodes: 3, copies: 2, witness: None, reads_locally: true, ..usual });
+        let (key, partition) = (name(&w, "cached", 0), w.clients.keys[0].partition);
+        let holders = w.group.last().partitions[usize::from(partition)].in_sync.clone();
+        let [primary, replica] = [0, 1].map(|nth| place(holders[nth]));
+        let [cache, writer, reader] = [cached_at, primary, replica].map(|at| sessions::connect_to(&w, at));
+        let read = format!("GET {key}");
+        exchange(&mut w, &writer, &[&format!("SET {key} 1")]);
+        let old = exchange(&mut w, &cache, &["HELLO 3", "CLIENT TRACKING on", &read]);
+        // The replica asks for its lease when it is read.
+        for _ in 0..20 {
+            exchange(&mut w, &reader, &[&read]);
+            w.run_ms(10);
+        }
+        assert!(w.ways.contains(&crate::ways::Way::ReadLocally));
+
+        crate::network::hold(&mut w, primary, replica, partition, 0);
+        w.after(30 * MS, crate::network::release);
+        sessions::send(&mut w, writer, vec![write.replace('#', &key)], |_, _| {});
+        for _ in 0..1000 {
+            if cache.socket.borrow().pushes.is_empty() {
+                w.run_ms(1);
+            }
+        }
+        assert!(!cache.socket.borrow().pushes.is_empty(), "{write}: n{cached_at} has no invalidation");
+        assert_ne!(exchange(&mut w, &reader, &[&read]), old, "{write}, cached at n{cached_at}");
     }
 }

@@ -7,6 +7,7 @@ use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::replication::exported::Whole;
 use crate::store::hasher::hash;
 use std::ops::Range;
+use std::sync::Arc;
 
 impl Keys<'_> {
     /// Whether any partition is held.
@@ -145,19 +146,6 @@ impl Keys<'_> {
             return;
         }
         let mut tables = Vec::new();
-        // This also covers keys of other nodes, which invalidate them as well, and clients that have
-        // disconnected since.
-        if self.state.tracking.is_active() {
-            for number in 0..=u8::MAX {
-                // Skip a locked partition: its holder may be waiting for one that is held here. Keys that stay tracked
-                // do no harm.
-                if let Some(at) = self.index_of(number) {
-                    self.state.tracking.clear(&mut self.held[at].1);
-                } else if let Some(mut other) = self.state.keyspace.try_enter(number) {
-                    self.state.tracking.clear(&mut other);
-                }
-            }
-        }
         let state = self.state;
         let mut removed = 0;
         let mut quota_tables = Vec::new();
@@ -188,7 +176,7 @@ impl Keys<'_> {
             }
         });
         dbs.clone().for_each(|db| state.compression.forget(db));
-        self.state.tracking.flushed();
+        self.invalidate_all();
         // A flush counts as a change even if there were no keys.
         self.dirty += 1 + removed;
         if !quota_tables.is_empty() {
@@ -199,6 +187,21 @@ impl Keys<'_> {
         }
         if removed > 0 {
             self.appeared(dbs);
+        }
+    }
+
+    /// Tells caching clients of a flush. In a distributed transaction, that waits for the commit: until all have voted, other nodes
+    /// may answer with the old values.
+    fn invalidate_all(&mut self) {
+        let (tracking, mut flush) = (&self.state.tracking, None);
+        let all = self.held.iter_mut().filter_map(|(_, partition)| partition.uncommitted.as_mut());
+        for uncommitted in all.filter(|uncommitted| uncommitted.owner.is_some()) {
+            uncommitted.flush = Some(Arc::clone(flush.get_or_insert_default()));
+        }
+        if flush.is_none() {
+            self.held.iter_mut().for_each(|(_, partition)| tracking.clear(partition));
+            tracking.clear_free(&self.state.keyspace);
+            tracking.flushed();
         }
     }
 

@@ -204,7 +204,7 @@ fn only_reads(state: &State, command: &Command, args: Args) -> bool {
 fn needs_primary(context: &RequestContext) -> bool {
     let (state, client) = (context.state, &*context.client);
     client.imports
-        // An invalidation may arrive before its write does.
+        // Only the primary knows who has read a key.
         || client.tracking.is_some()
         // WATCH may have seen a write that is not here yet, and EXEC would not fail for it.
         || client.watching.has_keys()

@@ -37,7 +37,7 @@ const ITEM_BYTES: usize = 64 << 10;
 /// A node's part in the pub/sub of its cluster.
 #[derive(Default)]
 pub(crate) struct Audience {
-    /// What this node has for its own subscribers, as the hub.
+    /// What this node has for its own subscribers as the hub, and for its caching clients as a primary.
     pub(crate) own: Arc<Outbox>,
     /// The notices and releases of this node, on their way to the hub.
     pub(crate) uplink: Arc<Outbox>,

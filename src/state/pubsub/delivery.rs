@@ -24,7 +24,12 @@ impl State {
     /// Takes in a parcel of this node's own outbox.
     pub(crate) fn deliver_own(&self, parcel: &Parcel) {
         match &parcel.item {
-            Item::Begin { has_missed: true } | Item::MarkedDown => self.close_subscribers(),
+            Item::Begin { has_missed: true } => {
+                self.close_subscribers();
+                self.tracking.flushed();
+            }
+            Item::MarkedDown => self.close_subscribers(),
+            Item::Invalidate(id, Some(keys)) => self.tracking.tell_late(*id, keys),
             item => self.deliver_once(item, &parcel.route),
         }
     }

@@ -219,7 +219,8 @@ pub(crate) enum Item {
     Replaced,
     /// A client of the sender redirects its invalidations to this connection of the receiver.
     Redirects(u64),
-    /// An invalidation for such a connection: of these keys, or of all. See also [`UNCACHED`] and [`UNTRACKED`].
+    /// An invalidation for such a connection, or in a node's own outbox for a caching client: of these keys, or of all.
+    /// See also [`UNCACHED`] and [`UNTRACKED`].
     Invalidate(u64, Option<Vec<Vec<u8>>>),
     /// Answers an [`Item::Invalidate`] for this connection, which is closed.
     Gone(u64),

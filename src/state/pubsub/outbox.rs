@@ -39,6 +39,8 @@ pub(crate) struct Outbox {
     queue: Mutex<Queue>,
     /// The number of the last item that has arrived or was dropped.
     done: AtomicU64,
+    /// The number of the last [`Item::Invalidate`].
+    last_invalidation: AtomicU64,
     is_open: AtomicBool,
     has_missed: AtomicBool,
     sender: AtomicWaker,
@@ -205,6 +207,9 @@ impl Outbox {
             queue.large.push_back((number, parcel.bytes));
             queue.permit.set(queue.permit.bytes().max(parcel.bytes));
         }
+        if matches!(parcel.item, Item::Invalidate(..)) {
+            self.last_invalidation.store(number, Ordering::Release);
+        }
         queue.items.push_back((parcel, waits));
         if queue.sent + 1 == queue.items.len() {
             self.sender.wake();
@@ -214,6 +219,11 @@ impl Outbox {
 
     pub(super) fn done(&self) -> u64 {
         self.done.load(Ordering::Acquire)
+    }
+
+    /// Adds its invalidations for single connections to the `arrivals`.
+    pub(crate) fn add_invalidations(self: &Arc<Self>, arrivals: &mut Arrivals) {
+        arrivals.add(self, self.last_invalidation.load(Ordering::Acquire));
     }
 
     /// The number of the last item.

@@ -13,6 +13,9 @@
 //! and the reader's node records the reader. A change is passed on from one to the other; a partition that
 //! moves is forgotten by both. The reply to the change waits until the reader's node has heard of it.
 //!
+//! A replica answers with the old value until it has the write. So while replicas answer reads, the invalidations of a write wait
+//! for them in their outboxes. Those in broadcast mode need not, as no replica answers for such a key.
+//!
 //! As in Redis, keys are tracked by name in all databases. But a connection hears nothing of a key that its user has no right to.
 //!
 //! A write finds its caching clients by its key or by a search among their prefixes, so it visits no others.
@@ -30,9 +33,11 @@ pub(crate) use tracker::Tracker;
 pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
+use super::outbox::Outbox;
 use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory::Permit;
+use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::partition::{PARTITIONS, Partition};
 use crossbeam::utils::CachePadded;
 use parking_lot::{Mutex, RwLock};
@@ -228,7 +233,19 @@ impl Tracking {
 
     /// Notifies the clients that cache `key` that `by` changed it in `db`.
     pub(crate) fn changed(&self, partition: &mut Partition, db: usize, key: &[u8], by: Author) {
-        self.tell_readers(partition, Some(db), key, by);
+        self.written(partition, db, key, by, None);
+    }
+
+    /// [`Tracking::changed`] that waits for the replicas if it is given this node's `own` outbox.
+    pub(crate) fn written(
+        &self,
+        partition: &mut Partition,
+        db: usize,
+        key: &[u8],
+        by: Author,
+        own: Option<&Arc<Outbox>>,
+    ) {
+        self.tell_readers(partition, Some(db), key, by, own);
         if self.broadcasting.load(Ordering::Relaxed) > 0 {
             self.note_broadcast(Some(db), key, by, Some(partition));
         }
@@ -236,20 +253,34 @@ impl Tracking {
 
     /// Notifies all readers of `key`, and forgets them.
     pub(crate) fn forget(&self, partition: &mut Partition, key: &[u8], by: Author) {
-        self.tell_readers(partition, None, key, by);
+        self.tell_readers(partition, None, key, by, None);
     }
 
     /// Notifies the readers of `key` that `by` changed it in `db`. It forgets them, except those that may not be told.
-    fn tell_readers(&self, partition: &mut Partition, db: Option<usize>, key: &[u8], by: Author) {
+    fn tell_readers(
+        &self,
+        partition: &mut Partition,
+        db: Option<usize>,
+        key: &[u8],
+        by: Author,
+        own: Option<&Arc<Outbox>>,
+    ) {
         let Some(readers) = self.edit(partition, |table| table.remove(key)) else { return };
         let all = self.all.read();
         let mut told_nodes = SmallVec::<[NodeId; 4]>::new();
         for &reader in &readers {
             let Some(tracker) = all.tracker_of(reader) else { continue };
+            let mut tell = |db| {
+                let later = own.and_then(|own| tracker.invalidation(own, db, key, by));
+                match later.zip(partition.replication.as_mut()) {
+                    Some(((outbox, item), replication)) => replication.add_invalidation(outbox, item),
+                    None => tracker.tell_changed(db, key, by),
+                }
+            };
             let stays = match reader {
                 Reader::Client(..) if db.is_some() && tracker.withholds(db, key) => true,
                 Reader::Client(..) => {
-                    tracker.tell_changed(db, key, by);
+                    tell(db);
                     false
                 }
                 // Only that node knows the rights of its clients. It may keep those that have read in another database, so it
@@ -258,7 +289,7 @@ impl Tracking {
                     let db = if readers.contains(&reader.owner()) { None } else { db };
                     if !told_nodes.contains(&node) {
                         told_nodes.push(node);
-                        tracker.tell_changed(db, key, by);
+                        tell(db);
                     }
                     db.is_some_and(|db| read_in != Some(db as u32))
                 }
@@ -277,9 +308,16 @@ impl Tracking {
         let by = Author { node: 0, client };
         let author = self.of(client).filter(|tracker| tracker.ignores(by)).map(|tracker| tracker.reader());
         let staying = author.filter(|reader| partition.tracked.contains(key, *reader));
-        self.tell_readers(partition, db, key, by);
+        self.tell_readers(partition, db, key, by, None);
         if let Some(reader) = staying {
             self.remember(partition, key, reader);
+        }
+    }
+
+    /// Tells the connection or near cache `id` that these `keys` have changed, now that the replicas have their write.
+    pub(super) fn tell_late(&self, id: u64, keys: &[Vec<u8>]) {
+        if let Some(tracker) = self.of(id) {
+            keys.iter().for_each(|key| tracker.tell_changed(None, key, NOBODY));
         }
     }
 
@@ -368,6 +406,16 @@ impl Tracking {
     /// Forgets the readers of a `partition`. The caller tells them with [`Tracking::flushed`].
     pub(crate) fn clear(&self, partition: &mut Partition) {
         self.edit(partition, |table| *table = ReaderTable::default());
+    }
+
+    /// Forgets the readers of all partitions that are free. The holder of another may be waiting for one that the caller holds, and
+    /// keys that stay tracked do no harm. This also covers keys of other nodes, and clients that have disconnected.
+    pub(crate) fn clear_free(&self, keyspace: &Keyspace) {
+        if self.is_active() {
+            (0..=u8::MAX)
+                .filter_map(|number| keyspace.try_enter(number))
+                .for_each(|mut free| self.clear(&mut free));
+        }
     }
 
     /// Tells all connections that all keys are gone; every node does this.

@@ -34,6 +34,8 @@ pub(super) struct Notices {
     draft: Option<Draft>,
     /// The trackers for which the current command has caused invalidations.
     invalidated: Vec<Arc<Tracker>>,
+    /// Its invalidations that have to wait for the replicas, each with its outbox.
+    invalidations: Vec<(Arc<Outbox>, Item)>,
     /// The latest notices and invalidations that were sent. Replies to writes wait for their arrival.
     arrivals: Arrivals,
     /// The recorded notices that may not have arrived, the oldest first.
@@ -219,6 +221,11 @@ impl Replication {
         }
     }
 
+    /// Has an invalidation of the current command go into its `outbox`, and leave once the replicas have the write.
+    pub(crate) fn add_invalidation(&mut self, outbox: Arc<Outbox>, item: Item) {
+        self.notices.get_or_insert_default().invalidations.push((outbox, item));
+    }
+
     /// Makes the notice of the current command a part of its effects, which are about to become the last entry.
     #[cold]
     pub(super) fn record_notice(&mut self, partition: u8) {
@@ -274,12 +281,18 @@ impl Replication {
         Passage { replicas: replicas.of_replicas(), arrivals: arrivals.clone() }
     }
 
-    /// Queues the unsent invalidations and notices. The notices wait in their outboxes until the last entry is safe.
+    /// Queues the unsent invalidations and notices. They wait in their outboxes until the last entry is safe.
     #[cold]
     pub(super) fn send_notices(&mut self) {
         let mut waits = Waits::default();
         self.add_unsafe_entries(&mut waits);
         let Some(notices) = &mut self.notices else { return };
+        // An entry may be sent amid a command, before the one that has its changes.
+        if self.changed.is_empty() {
+            for (outbox, item) in notices.invalidations.drain(..) {
+                notices.arrivals.add(&outbox, outbox.push(Parcel::new(item), waits.of_replicas()));
+            }
+        }
         for tracker in notices.invalidated.drain(..) {
             tracker.flush(&mut notices.arrivals);
         }
@@ -355,7 +368,9 @@ impl Replication {
             }
             self.commit_with(partition, super::Haste::NowUnawaited);
         }
-        self.notices.take_if(|notices| notices.kept.is_empty() && notices.arrivals.are_done());
+        self.notices.take_if(|notices| {
+            notices.kept.is_empty() && notices.invalidations.is_empty() && notices.arrivals.are_done()
+        });
     }
 }
 

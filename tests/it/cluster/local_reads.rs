@@ -4,12 +4,15 @@ mod faults;
 mod order;
 mod uses;
 
+use std::time::Duration;
+
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use crate::commands::keyspace::info;
 use crate::harness::cluster::{Cluster, key_at, member_with, slots};
 use crate::harness::leases::LONG_LEASE;
+use crate::harness::slow_way::{Speed, distant};
 use crate::harness::{eventually, text};
 use crate::scripting::scripts::pipeline;
 
@@ -51,6 +54,28 @@ fn read_locally(node: &Server, mut read: impl FnMut() -> String) -> String {
 /// Waits until `node` has a lease on `key`, and that is clean. This does not count as a use of it.
 fn await_lease(node: &Server, client: &mut Client, key: &str) {
     read_locally(node, || last_reply(client, &format!("EXISTS {key}")));
+}
+
+/// A cache that is filled again by another connection must not get the old value, which nothing would invalidate.
+#[test]
+fn after_an_invalidation_no_replica_answers_with_the_old_value() {
+    let speed = Speed::new(Duration::ZERO);
+    let cluster = distant(&[(); 3].map(|()| speed.clone()), &["--copies", "3", LONG_LEASE]);
+    let [primary, replica] = [0, 1].map(|at| &cluster.nodes[at]);
+    let key = key_at(primary, "key");
+    let [mut cache, mut writer, mut reader] = [primary, primary, replica].map(Server::connect);
+    for write in [format!("SET {key} new"), format!("DEL {key}"), "FLUSHALL".into()] {
+        last_reply(&mut writer, &format!("SET {key} old"));
+        let old = last_reply(&mut cache, &format!("HELLO 3; CLIENT TRACKING ON; GET {key}"));
+        await_lease(replica, &mut reader, &key);
+        speed.set(Duration::from_millis(20), Duration::ZERO);
+        writer.send(&Vec::from_iter(write.split(' '))).expect("sent");
+        assert!(cache.recv().expect("a push").to_string().contains("invalidate"));
+        assert_ne!(last_reply(&mut reader, &format!("GET {key}")), old, "after {write}");
+        speed.set(Duration::ZERO, Duration::ZERO);
+        assert!(!writer.recv().expect("a reply").is_error());
+        last_reply(&mut cache, "RESET");
+    }
 }
 
 #[test]

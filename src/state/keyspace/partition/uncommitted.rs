@@ -68,6 +68,8 @@ pub(crate) struct Uncommitted {
     changed: Vec<(DbKey, Author)>,
     /// The flags to raise for the watched keys of databases that were cleared or swapped.
     pub(super) watchers: Vec<Arc<AtomicBool>>,
+    /// If it includes a flush: whether caching clients have been told of that. All partitions of the node share this.
+    pub(crate) flush: Option<Arc<AtomicBool>>,
     /// The events to publish.
     pub(crate) events: Vec<Event>,
     /// The keys of blocked clients that were not served while the script paused.
@@ -354,6 +356,13 @@ impl Partition {
         self.commit_pending_writes(state, uncommitted.number, &uncommitted.warm_keys);
         if uncommitted.owner.is_some() {
             self.remember_again(&uncommitted);
+        }
+        if let Some(is_told) = uncommitted.flush.take() {
+            state.tracking.clear(self);
+            if !is_told.swap(true, Ordering::Relaxed) {
+                state.tracking.clear_free(&state.keyspace);
+                state.tracking.flushed();
+            }
         }
         let Uncommitted { log, removed, changed, watchers, events, effects, .. } = &mut *uncommitted;
         removed.iter().for_each(|(db, h)| self.dbs[*db].count_removal(*h));

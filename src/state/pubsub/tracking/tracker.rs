@@ -228,6 +228,25 @@ impl Tracker {
         }
     }
 
+    /// [`Tracker::tell_changed`] as an item that can wait in an outbox, which may be this node's `own`. `None` if nothing has to wait.
+    pub(super) fn invalidation(
+        &self,
+        own: &Arc<Outbox>,
+        db: Option<usize>,
+        key: &[u8],
+        by: Author,
+    ) -> Option<(Arc<Outbox>, Item)> {
+        let of = |id| Item::Invalidate(id, Some(vec![key.to_vec()]));
+        let item = match (self.reader(), &self.redirect) {
+            _ if self.ignores(by) => return None,
+            (Reader::Node(..), _) => Item::Changed(Change { key: key.into(), by: self.author_there(by), db }),
+            (_, Some(Redirect::There(id, _))) => of(*id),
+            (Reader::Client(id), _) => of(id),
+        };
+        let outbox = self.outbox().unwrap_or(own);
+        outbox.is_open().then(|| (Arc::clone(outbox), item))
+    }
+
     /// Tells a near cache or another node that any key may have changed.
     pub(super) fn tell_replaced(&self) {
         match &self.owner {
