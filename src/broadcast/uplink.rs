@@ -4,7 +4,6 @@
 //! overtake them. They are then sent again, to whichever node is the hub by then.
 
 use super::subscriptions::{RETRY_DELAY, send_on};
-use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
@@ -70,8 +69,7 @@ fn way(state: &State, failed_under: Option<u64>) -> Option<Way> {
     // All members may be loading their files, and serve subscribers meanwhile.
     let is_early = state.snapshots.is_loading() && failed_under == Some(map.version);
     // A node of 0.4.0 would deliver some notices twice after a change of the hub.
-    let is_upgrading = (state.audience.reachable().iter())
-        .any(|node| !is_gateway(node.outbox.node) && node.knows_hub() == Some(false));
+    let is_upgrading = state.audience.reachable().iter().any(|node| node.knows_hub() == Some(false));
     if is_early || is_upgrading || hub::partition(&map).is_none() {
         return Some(Way::Direct);
     }
@@ -164,11 +162,21 @@ async fn order(worker: &Worker, all: Vec<Dispatch>) -> Option<Passage> {
             ticket.called().await;
             continue;
         }
-        if !partition.is_led() || !state.may_relay() {
+        if !state.may_relay() {
             return None;
+        }
+        if !partition.is_led() {
+            drop(partition);
+            return waits_for_disk(state).then(|| send_directly(all));
         }
         return Some(partition.replication.as_mut()?.pass_on(state, number, all));
     }
+}
+
+/// Whether this node is to be the hub, but waits for another's disk. That may take days, and messages need no data.
+fn waits_for_disk(state: &State) -> bool {
+    hub::node(&state.cluster.local_map()) == Some(state.cluster.me())
+        && !state.cluster.missing_disks.lock().is_empty()
 }
 
 /// Starts the hub's end of an uplink on the link of `sender`, and returns where its frames go.

@@ -78,6 +78,13 @@ fn the_file_that_a_cluster_was_founded_with_has_every_partition() {
     eventually("a primary waits", || {
         (1..3).any(|at| says(&mut three.connect(at), "CLUSTER STATUS").contains("WAITING FOR A DISK"))
     });
+    // Messages need no disk.
+    for (from, to) in [(1, 2), (2, 1)] {
+        let (mut subscriber, channel) = (three.connect(to), format!("news{to}"));
+        says(&mut subscriber, &format!("SUBSCRIBE {channel}"));
+        assert_eq!(says(&mut three.connect(from), &format!("PUBLISH {channel} hello")), ":1");
+        assert!(subscriber.recv().expect("a message").to_string().contains("hello"));
+    }
     three.0[0].spawn();
     three.assert_keys(KEYS);
     assert!(fs::read(three.0[0].dir.join("dump.rdb")).expect("it stays") == file, "nobody has asked to save");
