@@ -206,7 +206,7 @@ impl Client {
         self.has_steps() || self.conditions.waits.has_arrivals()
     }
 
-    /// Whether a request that is forwarded now could be heard before an earlier one.
+    /// Whether the notice of a request that is placed now could be heard before an earlier one.
     pub(crate) fn has_unheard(&self) -> bool {
         !self.pipeline.forwarded.is_empty() || self.has_messages_on_their_way()
     }
@@ -262,7 +262,8 @@ pub(super) fn end(context: &mut RequestContext, keys: &mut Keys) {
         // If its answer is lost, the record of the request is all that is left.
         Some(peer) if peer.holds && peer.attempt.request != 0 => Some(peer.attempt.request),
         Some(peer) => peer.holds.then(|| state.new_hold(client.author)),
-        None => client.has_unreleased().then(|| state.new_hold(client.author)),
+        // The uplink alone keeps no order: if a partition moves, its new primary sends its notices too, and may be quicker.
+        None => client.has_unheard().then(|| state.new_hold(client.author)),
     };
     if keys.sign_notices(hold)
         && let Some(hold) = hold
