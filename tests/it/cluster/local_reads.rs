@@ -60,7 +60,7 @@ fn await_lease(node: &Server, client: &mut Client, key: &str) {
 #[test]
 fn after_an_invalidation_no_replica_answers_with_the_old_value() {
     let speed = Speed::new(Duration::ZERO);
-    let cluster = distant(&[(); 3].map(|()| speed.clone()), &["--copies", "3", LONG_LEASE]);
+    let cluster = distant(&[(); 2].map(|()| speed.clone()), &[LONG_LEASE]);
     let [primary, replica] = [0, 1].map(|at| &cluster.nodes[at]);
     let key = key_at(primary, "key");
     let [mut cache, mut writer, mut reader] = [primary, primary, replica].map(Server::connect);
