@@ -293,7 +293,7 @@ pub(super) fn items(reply: &Reply) -> &[Reply] {
 
 /// The names and values of a map in RESP2.
 pub(super) fn pairs(reply: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
-    items(reply).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
+    items(reply).as_chunks::<2>().0.iter().map(|pair| (&pair[0], &pair[1]))
 }
 
 /// The value of `name` in a map in RESP2.

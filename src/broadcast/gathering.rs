@@ -14,7 +14,7 @@ const BEATS_PER_SECOND: u64 = 10;
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (cluster, gathering) = (&worker.state.cluster, &worker.state.cluster.gathering);
     let (mut now_ns, mut cpu_ns) = (cluster.now_ns(), thread_cpu_ns());
-    for beat in 0u64.. {
+    for beat in (0..BEATS_PER_SECOND).cycle() {
         tokio::time::sleep(until_due(BEAT_INTERVAL)).await;
         let passed_ns = cluster.now_ns() - now_ns;
         if !cluster.is_on() || passed_ns < BEAT_INTERVAL.as_nanos() as u64 / 2 {
@@ -35,7 +35,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
                 tell_all(&worker, kind::DEMAND, &(demand as u16).to_le_bytes());
             }
         }
-        if worker.index == 0 && beat.is_multiple_of(BEATS_PER_SECOND) {
+        if worker.index == 0 && beat == 0 {
             gathering.habits.fade();
         }
     }

@@ -20,7 +20,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         state.import.changes.wait_for(|_| state.import.is_following()).await;
         tokio::time::sleep(until_due(INTERVAL)).await;
         let Some((plan, progress)) = state.import_progress() else { continue };
-        let progress = Some(progress).filter(|_| plan.node == state.cluster.me());
+        let progress = (plan.node == state.cluster.me()).then_some(progress);
         announcer.tell(&worker, kind::IMPORT, &(state.import_login(), progress));
     }
 }

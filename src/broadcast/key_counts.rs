@@ -77,7 +77,7 @@ fn recount(state: &State, counts: &mut Counts) -> bool {
 
 /// Sends `counts` to a node; false if that has to be tried again.
 fn tell(sender: &Sender, counts: &Counts) -> bool {
-    postcard::to_stdvec(counts).is_ok_and(|bytes| sender.try_send(kind::KEY_COUNTS, &bytes).is_ok())
+    postcard::to_vec(counts).is_ok_and(|bytes| sender.try_send(kind::KEY_COUNTS, &bytes).is_ok())
 }
 
 /// Takes in what another node has sent.

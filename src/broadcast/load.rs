@@ -39,7 +39,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             let progress = state.cluster.syncs.lock().progress();
             let report = (Load::of(state), storage, &activity, room, &activity.error_codes, progress);
             announcer.tell(&worker, kind::LOAD, &report);
-            if let Ok(encoded) = postcard::to_stdvec(&report) {
+            if let Ok(encoded) = postcard::to_vec(&report) {
                 state.cluster.loads.note_encoded(state.cluster.me(), &encoded, state.cluster.now_ns());
             }
         }

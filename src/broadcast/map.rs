@@ -51,7 +51,7 @@ pub(crate) fn lend(state: &State, sender: &Sender, frame: &Frame) {
         lent.served = Some((map.version, served.map(|(number, _)| number).collect()));
         lent.map = (map.version > known).then(|| Metadata::clone(map));
     }
-    match postcard::to_stdvec(&lent) {
+    match postcard::to_vec(&lent) {
         Ok(bytes) => sender.reply(frame.id, &bytes),
         Err(error) => sender.refuse(frame.id, &error.to_string()),
     }

@@ -38,7 +38,7 @@ struct Announcer {
 
 impl Announcer {
     fn tell(&mut self, worker: &Rc<Worker>, kind: u8, news: &impl serde::Serialize) {
-        let Ok(bytes) = postcard::to_stdvec(news) else { return };
+        let Ok(bytes) = postcard::to_vec(news) else { return };
         let (me, map) = (worker.state.cluster.me(), worker.state.cluster.map());
         self.sending.retain(|_, task| !task.is_finished());
         for node in map.members.keys().copied().filter(|node| *node != me && map.is_up(*node)) {

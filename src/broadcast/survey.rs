@@ -107,17 +107,17 @@ pub(super) fn name_of(state: &State, node: NodeId) -> String {
 /// The frame that has a node run a command for which the client's rights have been checked, and answer in RESP2.
 pub(super) fn command_for_peer(args: &[Vec<u8>]) -> Vec<u8> {
     let question = Question::Command { args: args.to_vec(), db: 0, is_resp3: false, user: None };
-    postcard::to_stdvec(&question).unwrap_or_default()
+    postcard::to_vec(&question).unwrap_or_default()
 }
 
 /// The frame that has a member pass this `question` on to the other gateways.
 pub(super) fn for_gateways(question: &[u8]) -> Vec<u8> {
-    postcard::to_stdvec(&Question::Gateways(question.to_vec())).unwrap_or_default()
+    postcard::to_vec(&Question::Gateways(question.to_vec())).unwrap_or_default()
 }
 
 /// The frame that asks a node for the lines of a `watcher`.
 pub(super) fn for_lines(watcher: u64, progress: monitor::Progress) -> Vec<u8> {
-    postcard::to_stdvec(&Question::Lines(watcher, Numbered(progress))).unwrap_or_default()
+    postcard::to_vec(&Question::Lines(watcher, Numbered(progress))).unwrap_or_default()
 }
 
 /// Answers `waiter` once all nodes have been asked. `own` is this node's address.
@@ -199,7 +199,7 @@ async fn ask_all(worker: &Rc<Worker>, question: Question, own: &str, has_gateway
 async fn ask_gateways(worker: &Rc<Worker>, question: &Question) -> Answers {
     let unpack =
         |answer: &gateways::Answer| (answer.name.clone(), answer.bytes(&worker.state).map(Vec::from));
-    match gateways::ask_all(worker, &postcard::to_stdvec(question).unwrap_or_default(), false).await {
+    match gateways::ask_all(worker, &postcard::to_vec(question).unwrap_or_default(), false).await {
         Ok(answers) => answers.iter().map(unpack).collect(),
         Err(silence) => vec![(crate::cluster::gateways::name_of("*"), Err(silence))],
     }
@@ -212,7 +212,7 @@ async fn ask(worker: &Rc<Worker>, node: NodeId, question: &Question) -> Result<V
     let is_up = worker.state.cluster.map().is_up(node);
     let sender = if is_up { link(worker, node).await } else { None };
     let sender = sender.ok_or_else(|| Silence::without_link(&worker.state, node))?;
-    let answer = sender.request(kind::SURVEY, &postcard::to_stdvec(question).unwrap_or_default()).await;
+    let answer = sender.request(kind::SURVEY, &postcard::to_vec(question).unwrap_or_default()).await;
     answer.map(Vec::from).map_err(|error| Silence::Unreachable(error.to_string()))
 }
 
@@ -236,11 +236,10 @@ async fn answer_here(worker: &Worker, question: &Question, asker: NodeId) -> Vec
     let state = &worker.state;
     let (args, db, is_resp3, user) = match question {
         Question::HotKeys(order) => {
-            return postcard::to_stdvec(&state.order_hot_keys(order)).unwrap_or_default();
+            return postcard::to_vec(&state.order_hot_keys(order)).unwrap_or_default();
         }
         Question::Gateways(question) => {
-            return postcard::to_stdvec(&gateways::ask_linked(state, question, asker).await)
-                .unwrap_or_default();
+            return postcard::to_vec(&gateways::ask_linked(state, question, asker).await).unwrap_or_default();
         }
         Question::Lines(watcher, progress) => return monitor::lines_for(state, *watcher, &progress.0),
         Question::Command { args, db, is_resp3, user } => (args, *db, *is_resp3, user),

@@ -54,7 +54,7 @@ pub struct Postcard;
 
 impl<V: Serialize + DeserializeOwned> Codec<V> for Postcard {
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        readable::<V>(self, postcard::to_stdvec(value)?)
+        readable::<V>(self, postcard::to_vec(value)?)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {

@@ -93,7 +93,9 @@ fn settings(pairs: &[Reply], names: &[(&str, &str)]) -> Vec<Vec<u8>> {
 
 fn value<'r>(pairs: &'r [Reply], name: &str) -> Option<&'r Reply> {
     pairs
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .find(|pair| text(&pair[0]).is_some_and(|own| own == name.as_bytes()))
         .map(|pair| &pair[1])
 }

@@ -28,7 +28,9 @@ impl Role {
             Reply::Array(items) => {
                 // ROLE begins with it, and HELLO has it in a field.
                 let field = items
-                    .chunks_exact(2)
+                    .as_chunks::<2>()
+                    .0
+                    .iter()
                     .find(|field| matches!(&field[0], Reply::Bulk(name) if name == b"role"));
                 match field.map(|field| &field[1]).or(items.first())? {
                     Reply::Bulk(word) | Reply::Simple(word) => named(word),

@@ -37,7 +37,7 @@ pub fn awaited(map: &Metadata) -> Vec<NodeId> {
 
 /// The setting that writes off the present process of `member`.
 pub fn write_off(member: &Member) -> Entry {
-    Key::WrittenOff(member.id).entry(postcard::to_stdvec(&member.incarnation).ok())
+    Key::WrittenOff(member.id).entry(postcard::to_vec(&member.incarnation).ok())
 }
 
 /// The settings that remove the marks of nodes that are back, or no members any more. The next absence is a new one.

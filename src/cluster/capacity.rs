@@ -37,7 +37,7 @@ impl Capacity {
 
     /// The setting that makes this the capacity of `node`.
     pub fn setting(self, node: NodeId) -> Entry {
-        Key::Capacity(node).entry(postcard::to_stdvec(&self).ok())
+        Key::Capacity(node).entry(postcard::to_vec(&self).ok())
     }
 
     /// Whether any of `nodes` has a `maxmemory`.
@@ -67,7 +67,7 @@ impl Shortage {
     /// The setting that makes this the shortage of `partition`. It is never removed, as the metadata remember only so many
     /// removed settings.
     pub fn setting(&self, partition: u8) -> Entry {
-        Key::Shortage(partition).entry(postcard::to_stdvec(self).ok())
+        Key::Shortage(partition).entry(postcard::to_vec(self).ok())
     }
 }
 

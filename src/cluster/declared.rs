@@ -123,10 +123,10 @@ impl Record {
 
     /// The settings that make this the record of `node`, and remove those of former members.
     pub fn settings(&self, map: &Metadata, node: NodeId) -> Vec<Entry> {
-        let own = Key::Declared(node).entry(postcard::to_stdvec(self).ok());
+        let own = Key::Declared(node).entry(postcard::to_vec(self).ok());
         let former: BTreeMap<_, _> =
             self.refused.iter().filter_map(|(item, refusal)| Some((item, refusal.former?))).collect_tree();
-        let former = postcard::to_stdvec(&former).ok().filter(|_| !former.is_empty());
+        let former = postcard::to_vec(&former).ok().filter(|_| !former.is_empty());
         let changed =
             (map.value(Key::Former(node)) != former.as_deref()).then(|| Key::Former(node).entry(former));
         Record::of_former_members(map).chain([own]).chain(changed).collect()
@@ -174,7 +174,7 @@ impl Origin {
     }
 
     pub fn entry(self, user: &[u8]) -> Entry {
-        Origin::key(user).entry(postcard::to_stdvec(&self).ok())
+        Origin::key(user).entry(postcard::to_vec(&self).ok())
     }
 }
 

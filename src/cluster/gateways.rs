@@ -72,7 +72,7 @@ pub fn change(map: &Metadata, requests: &[Listing]) -> Option<Change> {
             Listing::Add(_) | Listing::Remove(..) => {}
         }
     }
-    let value = postcard::to_stdvec(&list).ok().filter(|_| !list.is_empty());
+    let value = postcard::to_vec(&list).ok().filter(|_| !list.is_empty());
     (list != before).then(|| Change::Set(vec![Key::ListedGateways.entry(value)]))
 }
 

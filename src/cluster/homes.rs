@@ -81,6 +81,6 @@ impl Homes {
             homes.iter().filter_map(|home| nodes.iter().position(|node| node == home)).collect()
         };
         let stored: Stored = (nodes.clone(), next.0.iter().map(indexes).collect());
-        Some(Change::Set(vec![Key::Homes.entry(postcard::to_stdvec(&stored).ok())]))
+        Some(Change::Set(vec![Key::Homes.entry(postcard::to_vec(&stored).ok())]))
     }
 }

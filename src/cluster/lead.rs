@@ -372,7 +372,7 @@ impl Leader {
                     return step.into_iter().collect();
                 }
                 // Planning copies the metadata, which is most of what an idle leader would do.
-                let inputs = Some((map.version, awaited.clone())).filter(|_| lost.is_empty());
+                let inputs = lost.is_empty().then(|| (map.version, awaited.clone()));
                 let mut changes = if inputs.is_some() && inputs == self.settled {
                     Vec::new()
                 } else {

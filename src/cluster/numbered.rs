@@ -32,7 +32,7 @@ mod tests {
     use super::*;
     use crate::key::Key;
     use crate::metadata::{Change, Metadata};
-    use postcard::{from_bytes, to_stdvec};
+    use postcard::{from_bytes, to_vec};
 
     #[derive(Clone, PartialEq, prost::Message)]
     struct Old {
@@ -60,23 +60,23 @@ mod tests {
 
     #[test]
     fn each_release_reads_the_fields_that_it_knows_and_what_follows_them() {
-        assert_eq!(from_bytes(&to_stdvec(&(new(true), 9_u8)).unwrap()), Ok((old(0), 9_u8)));
-        assert_eq!(from_bytes(&to_stdvec(&(old(5), 9_u8)).unwrap()), Ok((new(false), 9_u8)));
+        assert_eq!(from_bytes(&to_vec(&(new(true), 9_u8)).unwrap()), Ok((old(0), 9_u8)));
+        assert_eq!(from_bytes(&to_vec(&(old(5), 9_u8)).unwrap()), Ok((new(false), 9_u8)));
         assert!(from_bytes::<Numbered<New>>(&[2, 0x12, 5]).is_err(), "a field is longer than the whole");
     }
 
     #[test]
     fn a_positional_message_can_be_given_numbered_fields_at_its_end() {
-        assert_eq!(from_bytes(&to_stdvec(&(7_u8, new(true))).unwrap()), Ok(7_u8));
+        assert_eq!(from_bytes(&to_vec(&(7_u8, new(true))).unwrap()), Ok(7_u8));
         assert_eq!(from_bytes(&[7]), Ok((7_u8, Numbered(New::default()))));
     }
 
     #[test]
     fn a_node_keeps_the_fields_of_the_metadata_that_it_does_not_know() {
         let mut map = Metadata::default();
-        map.apply(Change::Set(vec![Key::Homes.entry(to_stdvec(&new(true)).ok())]));
+        map.apply(Change::Set(vec![Key::Homes.entry(to_vec(&new(true)).ok())]));
         assert_eq!(map.decoded(Key::Homes), Some(old(0)));
-        let stored: Metadata = from_bytes(&to_stdvec(&map).unwrap()).unwrap();
+        let stored: Metadata = from_bytes(&to_vec(&map).unwrap()).unwrap();
         assert_eq!(stored.decoded(Key::Homes), Some(new(true)));
     }
 }

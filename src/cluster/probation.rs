@@ -41,7 +41,7 @@ impl Record {
 
     /// The setting that makes this the record of `node`.
     pub fn setting(&self, node: NodeId) -> Entry {
-        Key::Probation(node).entry(postcard::to_stdvec(self).ok().filter(|_| *self != Record::default()))
+        Key::Probation(node).entry(postcard::to_vec(self).ok().filter(|_| *self != Record::default()))
     }
 
     /// The warning about the member with this `name`, which is on probation.

@@ -86,7 +86,7 @@ pub fn recover(map: &mut Metadata, survivors: &Survivors) -> Result<Losses, &'st
         debug_assert!(!map.members.contains_key(&node), "every partition is in sync on a survivor");
         all.insert(node);
     }
-    map.apply(Change::Set(vec![Key::ExpelledNodes.entry(postcard::to_stdvec(&all).ok())]));
+    map.apply(Change::Set(vec![Key::ExpelledNodes.entry(postcard::to_vec(&all).ok())]));
     map.version += 1;
     Ok(losses)
 }

@@ -125,12 +125,15 @@ impl Regions {
     /// The metadata entry that stores this table, marked with the `task` that proposes it. Without the mark, equal tables from
     /// two tasks would look like one repeated proposal. The mark follows the table, where readers ignore it.
     pub(crate) fn entry_by(&self, task: u64) -> Entry {
-        Key::Regions.entry(self.next_value().and_then(|value| postcard::to_extend(&task, value).ok()))
+        Key::Regions.entry(
+            self.next_value()
+                .and_then(|mut value| postcard::to_extend(&task, &mut value).ok().map(|()| value)),
+        )
     }
 
     fn next_value(&self) -> Option<Vec<u8>> {
         let next = Regions { revision: self.revision + 1, ..self.clone() };
-        postcard::to_extend(&next, vec![FORMAT]).ok()
+        postcard::to_vec(&(FORMAT, next)).ok()
     }
 
     pub fn iter(&self) -> std::slice::Iter<'_, Region> {

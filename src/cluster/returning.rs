@@ -127,7 +127,7 @@ pub fn disk_timeout_s(map: &Metadata, node: NodeId) -> Option<u64> {
 
 /// The setting that makes this the result of [`disk_timeout_s`].
 pub fn disk_setting(node: NodeId, timeout_s: Option<u64>) -> Entry {
-    Key::Disk(node).entry(timeout_s.and_then(|timeout_s| postcard::to_stdvec(&timeout_s).ok()))
+    Key::Disk(node).entry(timeout_s.and_then(|timeout_s| postcard::to_vec(&timeout_s).ok()))
 }
 
 /// How long `node` is silent before what only it has is given up, in ns. The end of its process ends no data on disk.

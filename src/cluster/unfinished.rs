@@ -42,7 +42,7 @@ impl Unfinished {
 
     /// The settings that store the record and `table`.
     pub fn stored_with(&self, table: &Regions) -> Settings {
-        vec![table.entry_by(self.task), Key::Unfinished.entry(postcard::to_stdvec(self).ok())]
+        vec![table.entry_by(self.task), Key::Unfinished.entry(postcard::to_vec(self).ok())]
     }
 
     /// The settings that remove the record, and dissolve in `table` the regions of the gathered databases.

@@ -299,11 +299,11 @@ fn on_key<'s>(
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding_stamp() == stamp) else {
         return Flow::Contended;
     };
-    let held = Held::from_buf([(located.partition, guard)]);
+    let held = Held::inline([(located.partition, guard)]);
     if let Some(flow) = obstacle(context, key, access, false, &held, 0) {
         return flow;
     }
-    let mut keys = context.keys(held, Routed::from_buf([located]));
+    let mut keys = context.keys(held, Routed::inline([located]));
     if let Some(flow) = use_item(context, &mut keys, key, 0, access, work) {
         return flow;
     }

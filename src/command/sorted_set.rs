@@ -118,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Members with their new scores, in the order of the request.
-pub(crate) type Scored<'a> = SmallVec<[(f64, &'a [u8]); 8]>;
+pub(crate) type Scored<'a> = SmallVec<(f64, &'a [u8]), 8>;
 
 /// The options of ZADD.
 #[derive(Default)]

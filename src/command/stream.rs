@@ -208,7 +208,7 @@ pub(super) fn counted_ids<'a>(
 }
 
 /// Parses ids that must all be valid.
-pub(super) fn stream_ids(args: Args) -> Result<SmallVec<[StreamId; 2]>, CmdError> {
+pub(super) fn stream_ids(args: Args) -> Result<SmallVec<StreamId, 2>, CmdError> {
     args.iter().map(|arg| stream_id(arg, 0)).collect()
 }
 

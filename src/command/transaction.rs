@@ -130,7 +130,7 @@ fn with_watched<R>(
 fn grant_for_watching(cx: &mut Cx, keys: Args) -> Result<Permit, CmdError> {
     let own = &cx.client.watching.keys;
     let mut bytes = memory::table_growth::<DbKey>(own.len(), own.capacity(), keys.len());
-    let mut numbers: SmallVec<[u8; 16]> = keys.iter().map(|key| cx.keys.partition_of(key)).collect();
+    let mut numbers: SmallVec<u8, 16> = keys.iter().map(|key| cx.keys.partition_of(key)).collect();
     numbers.sort_unstable();
     for same in numbers.chunk_by(|one, other| one == other) {
         cx.keys.with_partition(same[0], |partition| bytes += partition.watched_growth(same.len()));

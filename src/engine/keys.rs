@@ -118,7 +118,7 @@ impl Located {
 }
 
 /// The keys of a request, in its order, with what routing has computed for them.
-pub(crate) type Routed = SmallVec<[Located; 1]>;
+pub(crate) type Routed = SmallVec<Located, 1>;
 
 /// The keys of one command, transaction or script.
 pub struct Keys<'a> {
@@ -270,8 +270,8 @@ impl<'a> Keys<'a> {
         debug_assert!(self.held.is_empty() && self.routed.is_empty());
         debug_assert!(!self.held.spilled() && !self.routed.spilled());
         // Both lists are empty and inline, so their destructors can be skipped without a leak.
-        std::mem::forget(std::mem::replace(&mut self.held, Held::from_buf([(key.partition, guard)])));
-        std::mem::forget(std::mem::replace(&mut self.routed, Routed::from_buf([key])));
+        std::mem::forget(std::mem::replace(&mut self.held, Held::inline([(key.partition, guard)])));
+        std::mem::forget(std::mem::replace(&mut self.routed, Routed::inline([key])));
     }
 
     /// Prepares to replay a command: all keys count as lying in the only held partition, and no rules of caches apply.

@@ -13,7 +13,7 @@ use shoal_protocol::memcache::binary::{self, Frame};
 use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb, expires_at};
 use shoal_protocol::resp::OwnedArgs;
 use shoal_protocol::resp::{Args, Span};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 /// The limits that requests are parsed with.
 pub(crate) fn configured_limits(state: &State) -> Limits {
@@ -111,7 +111,7 @@ pub(crate) fn part(target: Target, raw: &[u8], is_repeatable: bool) -> Part {
     let request = forwarded::copy(Args::new(raw, &[Span { start: 0, len: raw.len() }]), None);
     Part {
         target,
-        requests: smallvec![request],
+        requests: SmallVec::from([request]),
         form: Form::Memcached,
         is_repeatable,
         is_recorded: false,

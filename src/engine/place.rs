@@ -51,7 +51,7 @@ use distributed::{Distributed, runs_script};
 use forwarded::{Forwarded, Part, Parts, Requester, Target, Validation};
 use messages::Placement;
 use shoal_protocol::resp::Args;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use waves::When;
 
 /// Capacity of the list of forwarded requests once it outgrows a quarter of this, which saves a reallocation.
@@ -306,7 +306,11 @@ fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
     // A blocking request is sent as attempts. `routing/blocking.rs` finds the partition of each, and decides whether
     // it needs a transaction, so the target here is a placeholder.
     if let ([(row, args)], true) = (&*distributed.requests, distributed.may_wait()) {
-        push(context, smallvec![Part::new(Target::Partition(0), row.command, args.as_args())], Merge::Only);
+        push(
+            context,
+            SmallVec::from([Part::new(Target::Partition(0), row.command, args.as_args())]),
+            Merge::Only,
+        );
         return;
     }
     let is_combinable = !distributed.watches()
@@ -341,7 +345,7 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
         if let Spread::Keys(stride, merge) = command.spread { (stride, merge) } else { (1, Merge::Concat) };
     let (args, common) = super::table::spec::own_and_common(command.keys, args);
     let map = context.state.cluster.local_map();
-    let mut nodes = SmallVec::<[NodeId; 8]>::new();
+    let mut nodes = SmallVec::<NodeId, 8>::new();
     let mut parts = Parts::new();
     let count = (args.len() - 1) / stride;
     // Reserve 1.5 times the average share for each part, so that few of them have to grow.

@@ -177,7 +177,7 @@ pub(crate) fn enter<'a>(state: &'a State, needs: &mut Needs) -> Option<Held<'a>>
         Needs::Keys(routed) => match &mut **routed {
             [only] => {
                 let guard = keyspace.try_enter(only.partition)?;
-                Some(Held::from_buf([(only.partition, guard)]))
+                Some(Held::inline([(only.partition, guard)]))
             }
             several => enter_several(keyspace, several),
         },

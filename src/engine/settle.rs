@@ -47,8 +47,7 @@ impl Conditions {
         if state.cluster.is_on() {
             self.asked.push(state.cluster.propose_applied(settings, None));
         } else if state.log.is_on() {
-            let position =
-                state.log.append(Item::Settings(&postcard::to_stdvec(&settings).unwrap_or_default()));
+            let position = state.log.append(Item::Settings(&postcard::to_vec(&settings).unwrap_or_default()));
             self.waits.add_logged(&state.log, state.log.usual_goal(position));
         }
     }

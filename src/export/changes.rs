@@ -15,7 +15,7 @@ pub(super) enum Change<'a> {
     Command {
         db: usize,
         audience: Audience,
-        args: SmallVec<[&'a [u8]; 6]>,
+        args: SmallVec<&'a [u8], 6>,
     },
     Put(Put<'a>, Tags<'a>),
     Remove {
@@ -55,7 +55,7 @@ pub(super) struct Meaning<'a> {
     /// The staged strings, by their numbers.
     texts: Vec<(u64, &'a [u8])>,
     /// The requests that it answers.
-    completed: SmallVec<[u64; 2]>,
+    completed: SmallVec<u64, 2>,
     /// Who runs the next command.
     audience: Option<Audience>,
     /// Whether it has told of a change of whole databases, which stands for the effects that make it.
@@ -182,7 +182,7 @@ impl<'a> Meaning<'a> {
     }
 
     /// Adds a command; `None` if the primary has not said who may run it.
-    fn command(&mut self, db: usize, args: SmallVec<[&'a [u8]; 6]>) -> Option<()> {
+    fn command(&mut self, db: usize, args: SmallVec<&'a [u8], 6>) -> Option<()> {
         let audience = self.audience.take()?;
         self.changes.push(Change::Command { db, audience, args });
         Some(())

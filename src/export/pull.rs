@@ -117,7 +117,7 @@ pub(crate) async fn answer(state: Arc<State>, sender: Sender, frame: Frame) {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("memory takes all bytes")
+    postcard::to_vec(value).expect("memory takes all bytes")
 }
 
 async fn hand_out(state: &State, feed: u64, question: &Question) -> (Summary, Vec<u8>) {

@@ -21,7 +21,7 @@ use std::ops::Range;
 #[derive(Default)]
 pub(super) struct Script {
     pub(super) bytes: Vec<u8>,
-    pub(super) lines: SmallVec<[Line; 2]>,
+    pub(super) lines: SmallVec<Line, 2>,
     /// Whether the request only moves keys between partitions, which is nothing to a follower.
     pub(super) refiles: bool,
 }

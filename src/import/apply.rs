@@ -161,7 +161,7 @@ async fn apply(
                     writer.replay(shard, *db, exact.as_ref().map_or(command, OwnedArgs::as_args))?
                 }
                 Meaning::FlushShard { all } => {
-                    writer.flush_shard(session, shard, Some(*db).filter(|_| !all)).await?
+                    writer.flush_shard(session, shard, (!all).then_some(*db)).await?
                 }
                 Meaning::DropSlots(slots) => {
                     writer

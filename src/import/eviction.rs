@@ -92,7 +92,7 @@ pub(super) fn filled_by(command: &Command, db: usize, args: Args) -> impl Iterat
         "copy" => {
             [(3..args.len()).rfind(|at| is(&args[*at], "db")).map_or(Some(db), |at| number(at + 1)), None]
         }
-        _ => [Some(db).filter(|_| !command.keys.is_empty()), None],
+        _ => [(!command.keys.is_empty()).then_some(db), None],
     };
     filled.into_iter().flatten()
 }

@@ -58,7 +58,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A command that has no reply yet.
 struct Sent {
     name: &'static str,
-    key: SmallVec<[u8; LABEL_BYTES]>,
+    key: SmallVec<u8, LABEL_BYTES>,
     watch: Option<Watch>,
 }
 
@@ -200,7 +200,7 @@ impl Writer {
             self.add(shard, db, OwnedArgs::from_iter([&b"UNLINK"[..], key]).as_args())?;
         }
         let Verdict::Run(command) = verdict else { return Ok(()) };
-        let mut keys = SmallVec::<[&[u8]; 4]>::new();
+        let mut keys = SmallVec::<&[u8], 4>::new();
         for spec in command.keys {
             spec.visit(args, &mut |at| keys.push(&args[at]));
         }
@@ -274,11 +274,7 @@ impl Writer {
         key: &[u8],
         request: impl IntoIterator<Item = A>,
     ) {
-        self.sent.push(Sent {
-            name,
-            watch: None,
-            key: SmallVec::from_slice(&key[..key.len().min(LABEL_BYTES)]),
-        });
+        self.sent.push(Sent { name, watch: None, key: SmallVec::from(&key[..key.len().min(LABEL_BYTES)]) });
         self.client.queue(request);
     }
 

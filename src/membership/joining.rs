@@ -341,7 +341,8 @@ impl Membership {
             }
             answer => answer?,
         };
-        let (answer, rest) = postcard::take_from_bytes(&answer)?;
+        let (answer, rest) =
+            postcard::take_from_bytes(&answer).map_err(|_| "its answer is not understood")?;
         self.me.borrow_mut().host.clone_from(&me.host);
         let (cluster, key) = match answer {
             Prepared::Cluster(cluster, key) => (cluster, key),

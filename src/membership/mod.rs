@@ -442,7 +442,7 @@ fn identity(node: NodeId, incarnation: u64, (cluster, key): (u64, u128)) -> Iden
 }
 
 fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, Failure> {
-    Ok(postcard::to_stdvec(value)?)
+    Ok(postcard::to_vec(value)?)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {

@@ -163,7 +163,7 @@ impl Node {
             let run = move || run_worker(host, index, set_up, listeners, sockets, given);
             threads.push(spawn(format!("worker-{index}"), run)?);
         }
-        let workers_wait = Some(set_up).filter(|_| setup.may_be_wiped(state));
+        let workers_wait = setup.may_be_wiped(state).then_some(set_up);
         let (loading, loaded) = mpsc::channel();
         let member = {
             let (state, listeners, jobs) = (Arc::clone(state), Arc::clone(listeners), Arc::clone(jobs));

@@ -207,7 +207,7 @@ async fn ask_node(
 ) -> Result<Bytes, SnapshotError> {
     let Some(node) = node else { return session::ask(&worker.state, number, ask).await };
     let sender = link(worker, node).await.ok_or("it cannot be reached")?;
-    let question = postcard::to_stdvec(&(number, ask)).map_err(|error| error.to_string())?;
+    let question = postcard::to_vec(&(number, ask)).map_err(|error| error.to_string())?;
     sender.request(kind::SNAPSHOT, &question).await.map_err(|error| match error {
         _ if Refusal::of(&error) == Some(Refusal::NotUnderstood) => "it must be upgraded first".into(),
         CallError::Refused(why) => SnapshotError::of_refusal(&why),

@@ -445,7 +445,7 @@ impl Loader<'_> {
         if used(all) > limit || quota != 0 && used(&self.of_caches[key.db]) > quota {
             for (db, freed) in self.state.recompress_loaded() {
                 for sum in [pinned, all].into_iter().chain(self.of_caches.get(db)) {
-                    let _ = sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| {
+                    let _ = sum.try_update(Ordering::Relaxed, Ordering::Relaxed, |sum| {
                         Some(sum.saturating_sub(freed))
                     });
                 }

@@ -147,7 +147,7 @@ impl<'a> Session<'a> {
         if let Some(positions) = positions {
             let keys = self.state.snapshots.status().keys_total as u64;
             let offer = Offer { keys, losses: self.state.cluster.losses() };
-            answer = postcard::to_extend(&Start { positions, offer }, answer).ok()?;
+            postcard::to_extend(&Start { positions, offer }, &mut answer).ok()?;
         }
         reply(Ok(answer.into()));
         Some(snapshot)
@@ -210,7 +210,7 @@ impl<'a> Session<'a> {
                 return None;
             };
             if feed.is_some() {
-                chunk.splice(..0, postcard::to_stdvec(&snapshot.outbox.extras()).ok()?);
+                chunk.splice(..0, postcard::to_vec(&snapshot.outbox.extras()).ok()?);
             }
             chunk.push(if snapshot.outbox.is_within_record() { WITHIN_RECORD } else { has_more.into() });
             reply(Ok(chunk.into()));

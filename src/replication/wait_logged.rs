@@ -129,7 +129,7 @@ async fn ask(worker: &Rc<Worker>, node: NodeId, partitions: &[u8]) -> Option<Ans
 
 /// Answers the question that another node sends in [`ask`].
 pub(crate) async fn asked(state: &State, partitions: &[u8]) -> Vec<u8> {
-    postcard::to_stdvec(&sync_local(state, partitions).await).unwrap_or_default()
+    postcard::to_vec(&sync_local(state, partitions).await).unwrap_or_default()
 }
 
 /// Syncs this node's log, and finds the replicas that have all entries of `partitions`. `None` unless this node is

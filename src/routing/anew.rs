@@ -12,7 +12,7 @@ use crate::engine::table::footprint::{part_changes, reach_of};
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use shoal_protocol::resp::OwnedArgs;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 impl PendingRequest<'_> {
     /// Whether the keys of `part` may lie elsewhere than they did when it was placed.
@@ -78,7 +78,7 @@ impl PendingRequest<'_> {
             let shares = by_primary(PartitionSet::ALL, &map).into_values();
             let part = |share| Part {
                 target: Target::Partitions(share),
-                requests: smallvec![args.clone()],
+                requests: SmallVec::from([args.clone()]),
                 places: Vec::new(),
                 ..*first
             };

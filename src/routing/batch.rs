@@ -66,7 +66,7 @@ struct Batch<'a> {
     answered: &'a mut Answered,
     until: &'a mut Instant,
     /// By place, the original commands of transactions whose script digests were replaced by sources for sending.
-    queues: BTreeMap<usize, SmallVec<[OwnedArgs; 1]>>,
+    queues: BTreeMap<usize, SmallVec<OwnedArgs, 1>>,
     /// `None` once early replies have failed. The end of the batch deals with the cause.
     outlet: Option<&'a mut dyn Outlet>,
     /// How many answers the outlet has taken.
@@ -98,7 +98,7 @@ pub(crate) async fn answer(
     track(&worker.state, &forwarded);
     let mut batch = Batch::new(worker, client, answered, until, &forwarded);
     batch.outlet = outlet.map(|outlet| outlet as _);
-    let mut places: SmallVec<[usize; 16]> = (0..forwarded.len()).collect();
+    let mut places: SmallVec<usize, 16> = (0..forwarded.len()).collect();
     if forwarded.iter().all(|request| request.wave == 0) {
         batch.answer_wave(&mut forwarded, &places, flight).await;
     } else {

@@ -28,7 +28,7 @@ pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>
     if answers.is_empty() {
         return Vec::new();
     }
-    let places: SmallVec<[&[usize]; 8]> = request.parts.iter().map(|part| &*part.places).collect();
+    let places: SmallVec<&[usize], 8> = request.parts.iter().map(|part| &*part.places).collect();
     merge::merge(request.merge, &places, proto, answers)
 }
 

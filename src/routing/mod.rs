@@ -77,7 +77,7 @@ pub(crate) const UNCONFIRMED: &[u8] =
 const UNSERVED: &[u8] = b"-CLUSTERDOWN no node serves these keys at present";
 
 /// The parts that were sent together; `None` for one that could not be sent.
-type Asks = SmallVec<[Option<Asked>; 1]>;
+type Asks = SmallVec<Option<Asked>, 1>;
 
 /// A request in flight.
 pub(crate) struct Asked {
@@ -119,7 +119,7 @@ fn ask_all(
     };
     // The target nodes so far, each with its link. The link becomes `None` once a part is not sent, as later requests must not
     // overtake that part.
-    let mut nodes: SmallVec<[(NodeId, Option<&Sender>); 4]> = SmallVec::new();
+    let mut nodes: SmallVec<(NodeId, Option<&Sender>), 4> = SmallVec::new();
     for request in requests {
         for part in &request.parts {
             let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();

@@ -6,7 +6,7 @@
 use crate::engine::place::forwarded::{Part, Target};
 use shoal_protocol::memcache::Fault;
 use shoal_protocol::resp::OwnedArgs;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 pub(super) const END: &[u8] = b"END\r\n";
 
@@ -17,7 +17,7 @@ pub(super) fn split_by_key(part: &Part, partition_of: impl Fn(&[u8]) -> u8) -> V
     let (head, keys) = words.split_at(words.len() - part.places.len());
     let of_key = |(key, place): (&&[u8], &usize)| {
         let line = [&head.join(&b' ')[..], b" ", key, b"\r\n"].concat();
-        let requests = smallvec![OwnedArgs::from_iter([&line[..]])];
+        let requests = SmallVec::from([OwnedArgs::from_iter([&line[..]])]);
         Part { target: Target::Partition(partition_of(key)), requests, places: vec![*place], ..*part }
     };
     keys.iter().zip(&part.places).map(of_key).collect()
@@ -96,7 +96,7 @@ mod tests {
     fn part(line: &str, places: &[usize]) -> Part {
         Part {
             target: Target::Partition(0),
-            requests: smallvec![OwnedArgs::from_iter([line.as_bytes()])],
+            requests: SmallVec::from([OwnedArgs::from_iter([line.as_bytes()])]),
             form: Form::Memcached,
             is_repeatable: true,
             is_recorded: false,

@@ -26,7 +26,7 @@ use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::OwnedFrame;
 use resend::{Resender, Slot};
 use shoal_protocol::resp::OwnedArgs;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -148,7 +148,7 @@ impl<'a> PendingRequest<'a> {
         let Some(source) = self.find_script(digest).await else {
             return script::NO_SCRIPT.to_reply();
         };
-        let requests = smallvec![script::with_source(part.requests[0].as_args(), &source)];
+        let requests = SmallVec::from([script::with_source(part.requests[0].as_args(), &source)]);
         let part = Part { requests, places: Vec::new(), ..*part };
         self.resolve_unmodified(&part, None).await
     }
@@ -162,7 +162,7 @@ impl<'a> PendingRequest<'a> {
         for node in cluster.serving_nodes().into_iter().filter(|node| *node != cluster.me()) {
             let part = Part {
                 target: Target::Node(node),
-                requests: smallvec![OwnedArgs::from_iter([b"SCRIPT".as_slice(), b"SHOW", digest])],
+                requests: SmallVec::from([OwnedArgs::from_iter([b"SCRIPT".as_slice(), b"SHOW", digest])]),
                 form: Form::Single,
                 is_repeatable: true,
                 is_recorded: false,
@@ -201,7 +201,7 @@ impl<'a> PendingRequest<'a> {
                 return scanned.reply(self.request.caller.proto);
             };
             let target = Target::Partition(partition);
-            let requests = smallvec![next];
+            let requests = SmallVec::from([next]);
             answer = self.resolve(&Part { target, requests, places: Vec::new(), ..*first }, None).await;
         }
         answer

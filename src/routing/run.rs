@@ -175,7 +175,7 @@ pub(super) mod tests {
     use crate::state::caches::bit;
     use crate::state::keyspace::partition::{Unsharded, partition_of};
     use shoal_protocol::resp::{Mark, OwnedArgs};
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     /// The request in `line`, for the partition of its first key.
     pub(in crate::routing) fn forwarded(line: &str) -> Forwarded {
@@ -183,7 +183,7 @@ pub(super) mod tests {
         let args = args.as_args();
         let row = table::find(args).expect("a command");
         let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
-        let parts = smallvec![Part { is_recorded: !part.is_repeatable, ..part }];
+        let parts = SmallVec::from([Part { is_recorded: !part.is_repeatable, ..part }]);
         Forwarded::new(Mark::default(), parts, Merge::Only, Default::default())
     }
 

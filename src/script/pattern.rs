@@ -116,7 +116,7 @@ impl<'a, S: Fn(usize) -> bool> Matcher<'a, S> {
 
     /// Matches items until one fails; returns whether the pattern has ended instead.
     #[inline]
-    fn advance(&mut self, now: &mut Progress, choices: &mut SmallVec<[Choice; 8]>) -> Result<bool, Fault> {
+    fn advance(&mut self, now: &mut Progress, choices: &mut SmallVec<Choice, 8>) -> Result<bool, Fault> {
         loop {
             self.spend(1)?;
             let (matched, item_len) = match self.pattern[now.item..] {
@@ -146,7 +146,7 @@ impl<'a, S: Fn(usize) -> bool> Matcher<'a, S> {
     fn repeated(
         &self,
         now: &Progress,
-        choices: &mut SmallVec<[Choice; 8]>,
+        choices: &mut SmallVec<Choice, 8>,
     ) -> Result<(Option<usize>, usize), Fault> {
         let class = self.class(now.item)?;
         let quantifier = self.pattern.get(now.item + class.len()).copied();
@@ -175,7 +175,7 @@ impl<'a, S: Fn(usize) -> bool> Matcher<'a, S> {
 
     /// Where to go on after an item has failed; `None` if there is no other way to match.
     #[inline]
-    fn backtrack(&self, choices: &mut SmallVec<[Choice; 8]>) -> Result<Option<Progress>, Fault> {
+    fn backtrack(&self, choices: &mut SmallVec<Choice, 8>) -> Result<Option<Progress>, Fault> {
         while let Some(Choice { rest, repeat }) = choices.last_mut() {
             match *repeat {
                 Repeat::Fewer(least) if rest.at > least => rest.at -= 1,

@@ -18,8 +18,8 @@ pub fn table(lua: &Lua) -> Result<Table> {
         Ok(1)
     })?;
     define_plain(lua, &table, "unpack", |stack| {
-        let format: SmallVec<[u8; 32]> = stack.text(1, "unpack")?.into();
-        let data: SmallVec<[u8; 64]> = stack.text(2, "unpack")?.into();
+        let format: SmallVec<u8, 32> = stack.text(1, "unpack")?.into();
+        let data: SmallVec<u8, 64> = stack.text(2, "unpack")?.into();
         let from = match stack.get(3) {
             Plain::Nil => 1.0,
             _ => stack.number(3, "unpack")?,

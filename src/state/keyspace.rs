@@ -32,7 +32,7 @@ const SLEEP_INTERVAL: std::time::Duration = std::time::Duration::from_micros(50)
 /// A partition that has been entered.
 pub(crate) type Guard<'a> = LockGuard<'a, Partition>;
 /// Partitions that have been entered, in ascending order.
-pub(crate) type Held<'a> = SmallVec<[(u8, Guard<'a>); 1]>;
+pub(crate) type Held<'a> = SmallVec<(u8, Guard<'a>), 1>;
 
 /// Scratch copies of a few partitions.
 pub(crate) struct ScratchPartitions {

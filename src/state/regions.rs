@@ -90,8 +90,8 @@ pub(crate) struct RegionState {
 /// A transaction that has yet to be added to the tally of its prefix.
 struct Untallied {
     db: usize,
-    prefix: SmallVec<[u8; 48]>,
-    hashes: SmallVec<[u32; 16]>,
+    prefix: SmallVec<u8, 48>,
+    hashes: SmallVec<u32, 16>,
     at_ns: u64,
 }
 
@@ -119,7 +119,7 @@ pub(crate) struct Totals {
     pub(crate) fresh: u64,
 }
 
-fn name(db: usize, prefix: &[u8]) -> SmallVec<[u8; 64]> {
+fn name(db: usize, prefix: &[u8]) -> SmallVec<u8, 64> {
     db.to_le_bytes().iter().chain(prefix).copied().collect()
 }
 

@@ -48,7 +48,7 @@ impl Definition {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("plain data")
+        postcard::to_vec(self).expect("plain data")
     }
 
     pub(crate) fn db(&self) -> usize {

@@ -77,7 +77,7 @@ impl State {
             let total_ms = ms.saturating_add(moved_ns.max(0) as u64 / 1_000_000);
             (total_ms <= MAX_ADVANCE_MS).then(|| moved_ns + ms as i64 * 1_000_000)
         };
-        let moved = MOVED_NS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advanced);
+        let moved = MOVED_NS.try_update(Ordering::Relaxed, Ordering::Relaxed, advanced);
         moved.map_err(|_| "time can be advanced by at most 100 years in all")?;
         CHANGES.fetch_add(1, Ordering::Release);
         for client in self.clients.all() {

@@ -150,7 +150,7 @@ impl<'a> Tags<'a> {
 
     /// A copy.
     pub fn owned(self) -> OwnedTags {
-        OwnedTags(SmallVec::from_slice(self.0))
+        OwnedTags(SmallVec::from(self.0))
     }
 
     fn are_valid(self) -> bool {
@@ -162,15 +162,15 @@ impl<'a> Tags<'a> {
 
 /// [`Tags`] with their own memory.
 #[derive(Clone, Default, Debug)]
-pub struct OwnedTags(SmallVec<[u8; 64]>);
+pub struct OwnedTags(SmallVec<u8, 64>);
 
 impl OwnedTags {
     /// The set of `tags`, which may come in any order and more than once.
     pub fn new<'t>(tags: impl ExactSizeIterator<Item = &'t [u8]>) -> Result<OwnedTags, TagLimit> {
         let mut bytes = SmallVec::new();
         for tag in sorted(tags)? {
-            bytes.extend_from_slice(&(tag.len() as u16).to_le_bytes());
-            bytes.extend_from_slice(tag);
+            bytes.extend_from_slice_copy(&(tag.len() as u16).to_le_bytes());
+            bytes.extend_from_slice_copy(tag);
         }
         Ok(OwnedTags(bytes))
     }
@@ -191,7 +191,7 @@ pub enum TagLimit {
 }
 
 /// A few tags, sorted and without duplicates.
-pub(super) type Sorted<'t> = SmallVec<[&'t [u8]; 4]>;
+pub(super) type Sorted<'t> = SmallVec<&'t [u8], 4>;
 
 /// Sorts `tags` and removes duplicates.
 pub(super) fn sorted<'t>(tags: impl ExactSizeIterator<Item = &'t [u8]>) -> Result<Sorted<'t>, TagLimit> {

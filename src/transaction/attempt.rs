@@ -226,7 +226,7 @@ pub(super) struct Slot {
 }
 
 /// Partitions, grouped by the node that serves them. In an ordered attempt, each partition is a group by itself.
-type Shares = SmallVec<[(NodeId, PartitionSet); 1]>;
+type Shares = SmallVec<(NodeId, PartitionSet), 1>;
 
 impl Attempt {
     /// Begins an attempt.
@@ -385,7 +385,7 @@ impl Attempt {
     }
 
     /// The nodes for which `predicate` is true, in ascending order.
-    pub(super) fn nodes_where(&self, predicate: impl Fn(NodeId, &Member) -> bool) -> SmallVec<[NodeId; 4]> {
+    pub(super) fn nodes_where(&self, predicate: impl Fn(NodeId, &Member) -> bool) -> SmallVec<NodeId, 4> {
         self.nodes.iter().filter(|(node, member)| predicate(**node, member)).map(|(node, _)| *node).collect()
     }
 

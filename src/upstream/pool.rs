@@ -18,7 +18,7 @@ use crate::state::upstream::Upstream;
 use crate::state::upstream::ejections::{Change, Ejections};
 use crate::state::warm::ServerId;
 use crate::worker::tasks::spawn_local;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -277,11 +277,11 @@ impl Pool {
     }
 
     /// Every place where `key` may be.
-    pub(crate) fn holders(&self, key: &[u8]) -> SmallVec<[Target; 1]> {
+    pub(crate) fn holders(&self, key: &[u8]) -> SmallVec<Target, 1> {
         if self.slots.is_none() && self.placement.borrow().is_unknown() {
             return (0..self.settings().servers.len()).map(Target::Server).collect();
         }
-        smallvec![self.place(key)]
+        SmallVec::from([self.place(key)])
     }
 
     /// All servers that have keys, also those that are ejected. A Redis Cluster or the Sentinels are asked for them.

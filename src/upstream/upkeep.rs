@@ -104,7 +104,7 @@ fn follow_name(pool: &Pool, server: &Server) {
     }
     // A lookup takes a thread, so no other begins while it hangs.
     let claim = |due_ms| (due_ms <= unix_ms()).then_some(i64::MAX);
-    if stats.next_lookup_ms.fetch_update(Relaxed, Relaxed, claim).is_ok() {
+    if stats.next_lookup_ms.try_update(Relaxed, Relaxed, claim).is_ok() {
         let (stats, host) = (Arc::clone(stats), server.address.host.clone());
         spawn_local(async move {
             if let Ok(found) = tokio::net::lookup_host((host, 0)).await {

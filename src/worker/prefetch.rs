@@ -315,7 +315,7 @@ fn fetch(state: &State, requests: &mut [Found], bytes: &[u8], spans: &[Span]) {
     for_replication(requests, Partition::prefetch_replicas);
     // The contents of a collection take another wait after its entry. The elements of a large one lie in a table,
     // which takes three more.
-    let mut parts: SmallVec<[(&Object, u32); AHEAD]> = SmallVec::new();
+    let mut parts: SmallVec<(&Object, u32), AHEAD> = SmallVec::new();
     for (found, at) in requests.iter().zip(inside) {
         let (Some(key), Some(db)) = (&found.foreseen.key, db_of(at, found.db)) else { continue };
         let Some(entry) = db.at(key.seen) else { continue };

@@ -53,7 +53,7 @@ impl Link {
     }
 
     fn ask(&mut self, w: &mut World, ask: &Ask) -> Answer {
-        let answer = self.request(w, kind::TWO_PHASE, &postcard::to_stdvec(ask).unwrap());
+        let answer = self.request(w, kind::TWO_PHASE, &postcard::to_vec(ask).unwrap());
         postcard::from_bytes(&answer.payload).unwrap()
     }
 
@@ -74,7 +74,7 @@ impl Link {
 
 /// The value that has the same encoding as these `fields`, most of which are private.
 fn built<T: serde::de::DeserializeOwned>(fields: impl serde::Serialize) -> T {
-    postcard::from_bytes(&postcard::to_stdvec(&fields).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(&fields).unwrap()).unwrap()
 }
 
 /// The first step of `id`, which locks the whole `partition` and does no work.

@@ -195,7 +195,7 @@ fn hold_retry(w: &mut World, at: usize, conn: ConnId, partition: u8, client: u64
 fn ask_arrives(w: &mut World, at: usize, conn: ConnId, mut frame: Frame) -> Option<Frame> {
     let ask: Ask = postcard::from_bytes(&frame.payload).expect("a message");
     if w.setting.planted.is_some() {
-        frame.payload = postcard::to_stdvec(&planted::misread(w, at, ask.clone())).expect("a message").into();
+        frame.payload = postcard::to_vec(&planted::misread(w, at, ask.clone())).expect("a message").into();
     }
     tap(w, at, conn).received.insert(frame.id, Received::Ask(Box::new(ask.clone())));
     let delay = ambushes::delay(w, at, &ask);
@@ -213,7 +213,7 @@ fn ask_arrives(w: &mut World, at: usize, conn: ConnId, mut frame: Frame) -> Opti
 fn answer_arrives(w: &mut World, at: usize, conn: ConnId, id: u64, ask: &Ask, answer: Answer) -> Frame {
     w.note(|| format!("n{at} asked n{}: {}", w.net.other_end(conn, at), brief(ask, &answer)));
     w.ways.extend(Way::of(at, ask, &answer));
-    let payload = postcard::to_stdvec(&planted::mishear(w, at, ask, answer)).expect("an answer");
+    let payload = postcard::to_vec(&planted::mishear(w, at, ask, answer)).expect("an answer");
     Frame { kind: frame::REPLY, id, payload: payload.into() }
 }
 

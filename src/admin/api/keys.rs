@@ -41,8 +41,8 @@ pub(super) async fn biggest(Extension(session): Extension<Session>, place: Param
         let reply = commands.run(&["BIGKEYS", &cursor.to_string()]).await?;
         let [next, found] = items(&reply) else { unreachable!("a scan answers with a cursor and elements") };
         cursor = number(next) as u64;
-        let describe = |key: &[Reply]| json!({ "key": shown(bytes(&key[0])), "type": text(bytes(&key[1])), "bytes": number(&key[2]) });
-        biggest.extend(items(found).chunks_exact(3).map(describe));
+        let describe = |key: &[Reply; 3]| json!({ "key": shown(bytes(&key[0])), "type": text(bytes(&key[1])), "bytes": number(&key[2]) });
+        biggest.extend(items(found).as_chunks::<3>().0.iter().map(describe));
         biggest.cold_sort_by_key(|key| Reverse(key["bytes"].as_i64()));
         biggest.truncate(BIG_KEYS);
         if cursor == 0 || began.elapsed() >= SCAN_TIME {

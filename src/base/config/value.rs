@@ -506,7 +506,7 @@ impl OutputLimits {
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
-        for group in words.chunks_exact(4) {
+        for group in words.as_chunks::<4>().0 {
             let class = match group[0].to_ascii_lowercase().as_str() {
                 "normal" => ClientClass::Normal,
                 "replica" | "slave" => ClientClass::Replica,

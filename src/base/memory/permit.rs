@@ -139,7 +139,7 @@ impl Permit<WORK> {
     /// Grows by `bytes`, unless the pool would then exceed `most`.
     fn book(&mut self, bytes: usize, most: usize) -> bool {
         let with_these = |booked: usize| booked.checked_add(bytes).filter(|all| *all <= most);
-        let is_booked = SUMS[WORK].fetch_update(Relaxed, Relaxed, with_these).is_ok();
+        let is_booked = SUMS[WORK].try_update(Relaxed, Relaxed, with_these).is_ok();
         if is_booked {
             self.0 += bytes;
         }

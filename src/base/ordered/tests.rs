@@ -22,7 +22,7 @@ fn keys(rng: &mut Rng) -> Vec<u64> {
 /// What others can see of a collection: its debug output, its JSON and its postcard bytes.
 fn forms(collection: &(impl Debug + Serialize)) -> (String, String, Vec<u8>) {
     let json = serde_json::to_string(collection).unwrap();
-    (format!("{collection:?}"), json, postcard::to_stdvec(collection).unwrap())
+    (format!("{collection:?}"), json, postcard::to_vec(collection).unwrap())
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn unsorted_and_repeated_input_is_read_as_a_tree_reads_it() {
         let (entries, items) = (pairs(rng), keys(rng));
 
         // In postcard, a list of pairs has the bytes of a map.
-        let bytes = postcard::to_stdvec(&entries).unwrap();
+        let bytes = postcard::to_vec(&entries).unwrap();
         let tree: BTreeMap<u64, u32> = postcard::from_bytes(&bytes).unwrap();
         assert!(postcard::from_bytes::<VecMap<u64, u32>>(&bytes).unwrap().iter().eq(&tree), "seed {seed}");
         let members: Vec<String> = entries.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
@@ -153,7 +153,7 @@ fn unsorted_and_repeated_input_is_read_as_a_tree_reads_it() {
 
 #[test]
 fn a_length_beyond_the_input_is_an_error() {
-    let bytes = postcard::to_stdvec(&(u64::MAX, 1u8, 2u8)).unwrap();
+    let bytes = postcard::to_vec(&(u64::MAX, 1u8, 2u8)).unwrap();
     assert!(postcard::from_bytes::<VecMap<u64, u32>>(&bytes).is_err());
     assert!(postcard::from_bytes::<VecSet<u64>>(&bytes).is_err());
 }

@@ -91,10 +91,6 @@ pub fn would_hide_listener(at: SocketAddr) -> bool {
     at.ip().is_loopback() && std::net::TcpStream::connect_timeout(&at, Duration::from_millis(20)).is_ok()
 }
 
-pub fn lock_holder(_: &Path) -> Option<u32> {
-    None
-}
-
 pub fn begin_writeback(_: &File) {}
 
 pub fn reserve_space(_: &File, _: u64) -> bool {

@@ -16,7 +16,7 @@ use crate::metadata::{Metadata, NodeId, raw};
 use openraft::storage::LogFlushed;
 use openraft::{BasicNode, Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use parking_lot::Mutex;
-use redb::backends::InMemoryBackend;
+use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_base::os;
@@ -381,11 +381,9 @@ fn open_file(path: &Path) -> io::Result<Database> {
             path.display()
         );
     }
-    builder().create_file(file).map_err(|error| match error {
+    builder().create_with_backend(FileBackend::new(file)).map_err(|error| match error {
         redb::DatabaseError::DatabaseAlreadyOpen => {
-            let who = os::lock_holder(path)
-                .map_or_else(|| "another node".into(), |process| format!("process {process}"));
-            let why = format!("{who} uses this directory: each node needs a dir of its own");
+            let why = "another node uses this directory: each node needs a dir of its own";
             io::Error::new(io::ErrorKind::ResourceBusy, why)
         }
         error => io::Error::other(error),
@@ -583,11 +581,11 @@ fn write(database: &Database, writes: &[Write]) -> io::Result<()> {
                     continue;
                 }
                 Write::Truncate(index) => {
-                    log.retain_in::<u64, _>(index.., |_, _| false).map_err(io::Error::other)?;
+                    log.retain_in(index.., |_, _| false).map_err(io::Error::other)?;
                     continue;
                 }
                 Write::Purge(index) => {
-                    log.retain_in::<u64, _>(..=index, |_, _| false).map_err(io::Error::other)?;
+                    log.retain_in(..=index, |_, _| false).map_err(io::Error::other)?;
                     continue;
                 }
                 Write::Vote(bytes) => ("vote", bytes),

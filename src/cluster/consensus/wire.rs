@@ -79,7 +79,7 @@ pub(super) struct Install {
 
 /// Encodes `value` for sending and storing.
 pub(super) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(&(FORMAT, value)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    postcard::to_vec(&(FORMAT, value)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Decodes a value that [`encode`] has written.
@@ -89,7 +89,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         Some((&FORMAT, body)) => match postcard::take_from_bytes(body) {
             Ok((value, [])) => Ok(value),
             Ok(_) => refuse("more than one value".into()),
-            Err(error) => refuse(error.to_string()),
+            Err(error) => refuse(format!("it is damaged or too new: {error:?}")),
         },
         Some((format, _)) => refuse(format!("format {format} is not known")),
         None => refuse("nothing there".into()),

@@ -43,7 +43,7 @@ pub(super) fn read_settings<'de, D: Deserializer<'de>, T: FromIterator<(Setting,
 mod tests {
     use super::super::{Change, Metadata, Settings};
     use super::*;
-    use postcard::{from_bytes, to_stdvec};
+    use postcard::{from_bytes, to_vec};
 
     #[test]
     fn settings_are_encoded_as_serde_would() {
@@ -53,12 +53,10 @@ mod tests {
         ];
         let (change, mut map) = (Change::Set(settings.clone()), Metadata::default());
         map.apply(change.clone());
-        let (encoded_change, encoded_map) = (to_stdvec(&change).unwrap(), to_stdvec(&map).unwrap());
-        assert_eq!(encoded_change[1..], to_stdvec(&settings).unwrap());
+        let (encoded_change, encoded_map) = (to_vec(&change).unwrap(), to_vec(&map).unwrap());
+        assert_eq!(encoded_change[1..], to_vec(&settings).unwrap());
         // Four empty collections follow the settings.
-        assert!(
-            encoded_map.ends_with(&to_stdvec(&(Vec::from_iter(map.settings.iter()), [0_u8; 4])).unwrap())
-        );
+        assert!(encoded_map.ends_with(&to_vec(&(Vec::from_iter(map.settings.iter()), [0_u8; 4])).unwrap()));
         assert_eq!((from_bytes(&encoded_change), from_bytes(&encoded_map)), (Ok(change), Ok(map)));
     }
 }

@@ -331,9 +331,9 @@ fn draining_continues_after_a_short_silence() {
 fn changes_nested_without_end_are_refused() {
     let nest = |change| Change::Once { node: 0, number: 0, change: Box::new(Change::Several(vec![change])) };
     let real = nest(Change::Copies(3));
-    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&real).unwrap()), Ok(real));
-    let inner = postcard::to_stdvec(&Change::Copies(3)).unwrap();
-    let mut outer = postcard::to_stdvec(&nest(Change::Copies(3))).unwrap();
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(&real).unwrap()), Ok(real));
+    let inner = postcard::to_vec(&Change::Copies(3)).unwrap();
+    let mut outer = postcard::to_vec(&nest(Change::Copies(3))).unwrap();
     outer.truncate(outer.len() - inner.len());
     let deep = [outer.repeat(200_000), inner].concat();
     assert!(postcard::from_bytes::<Change>(&deep).is_err());

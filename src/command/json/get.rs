@@ -84,7 +84,7 @@ fn select_printed<'a>(
     path: &Path,
     is_legacy: bool,
     budget: &mut Budget,
-) -> Result<SmallVec<[Node<'a>; 1]>, CmdError> {
+) -> Result<SmallVec<Node<'a>, 1>, CmdError> {
     const PRINTED_BYTES_PER_VISIT: usize = 8;
     let nodes = select(document, path, is_legacy, budget)?;
     budget.spend(reply::total(nodes.iter().map(|node| node.text_len()))? / PRINTED_BYTES_PER_VISIT)?;
@@ -94,7 +94,7 @@ fn select_printed<'a>(
 /// What a path adds to a text.
 enum Found<'a> {
     First(Node<'a>),
-    All(SmallVec<[Node<'a>; 1]>),
+    All(SmallVec<Node<'a>, 1>),
 }
 
 impl<'a> Found<'a> {
@@ -141,7 +141,7 @@ fn json_get(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 }
 
 fn write_get(&Input { args, documents, max_visits, .. }: &Input, out: &mut Output) -> Result<(), CmdError> {
-    let (mut style, mut format, mut paths) = (Style::default(), Format::Text, SmallVec::<[&[u8]; 2]>::new());
+    let (mut style, mut format, mut paths) = (Style::default(), Format::Text, SmallVec::<&[u8], 2>::new());
     let mut words = args.from(2).iter();
     while let Some(word) = words.next() {
         let mut operand =

@@ -41,7 +41,7 @@ pub(super) fn select<'a>(
     path: &Path,
     is_legacy: bool,
     budget: &mut Budget,
-) -> Result<SmallVec<[Node<'a>; 1]>, CmdError> {
+) -> Result<SmallVec<Node<'a>, 1>, CmdError> {
     if !is_legacy {
         return Ok(path.select(document, budget)?);
     }
@@ -90,7 +90,7 @@ impl Room {
 
 /// A match that may be changed.
 pub(super) struct Target {
-    pub(crate) place: SmallVec<[usize; 4]>,
+    pub(crate) place: SmallVec<usize, 4>,
     pub(crate) kind: Kind,
     /// Whether it is an array or object with items, or a number other than 0.
     pub(crate) can_be_cleared: bool,

@@ -24,7 +24,7 @@ use crate::state::transaction::Mode;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::Proto;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 /// Forwards a request of the text protocol, whose bytes are `raw`; `None` if it is to run on this node. Keys that this node has
 /// already answered are not forwarded.
@@ -166,7 +166,7 @@ fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bo
     if elsewhere {
         let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
         let may_read_copy = leased::may_ask_copy(context) && context.client.request.item_read.is_some();
-        push(context, smallvec![part], Merge::Only, wave).may_read_copy = may_read_copy;
+        push(context, SmallVec::from([part]), Merge::Only, wave).may_read_copy = may_read_copy;
     } else if writes {
         waves::items::note_own_change(context, raw, partition);
     }
@@ -293,7 +293,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
 /// Asks for a `page` of a listing. Its items become part of the present reply.
 pub(super) fn page(context: &mut RequestContext, page: Page) {
     let part = part(Target::Partition(page.from.partition as u8), &page.to_request(), true);
-    push(context, smallvec![part], Merge::MoreItems, 0).is_counted = false;
+    push(context, SmallVec::from([part]), Merge::MoreItems, 0).is_counted = false;
 }
 
 /// Forwards a request, in this `wave` at the earliest.

@@ -46,7 +46,7 @@ pub(super) fn get(
 
 fn several(context: &mut RequestContext, names: Tokens, reading: Reading, progress: &mut Progress) -> Flow {
     let mut done = progress.answered();
-    let names = SmallVec::<[&[u8]; 32]>::from_iter(names.skip(done));
+    let names = SmallVec::<&[u8], 32>::from_iter(names.skip(done));
     if context.state.upstreams.is_on() && need_fetches(context, &names) {
         return Flow::Wait(context.client.request.fetches.ticket());
     }
@@ -67,7 +67,7 @@ fn at_once(context: &mut RequestContext, names: &[&[u8]], reading: Reading, done
     let mut needs = Needs::Keys(names.iter().map(|name| locate(context, name, stamp)).collect());
     let held = run::enter(state, &mut needs).filter(|_| state.keyspace.sharding_stamp() == stamp);
     let (Some(held), Needs::Keys(routed)) = (held, needs) else { return Flow::Contended };
-    let located = SmallVec::<[usize; 32]>::from_iter(routed.iter().map(|key| key.held_at.into()));
+    let located = SmallVec::<usize, 32>::from_iter(routed.iter().map(|key| key.held_at.into()));
     for (name, at) in names.iter().zip(&located) {
         if let Some(flow) = obstacle(context, name, reading.access(), true, &held, *at) {
             return flow;

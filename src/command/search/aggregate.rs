@@ -195,7 +195,7 @@ impl Merging {
         add_fields(&mut fields, row.other_fields);
         budget.spend(fields.iter().map(Named::bytes).sum());
         match self.plan.cursor {
-            Some(_) => self.rows.push(&postcard::to_stdvec(&fields).expect("plain data")),
+            Some(_) => self.rows.push(&postcard::to_vec(&fields).expect("plain data")),
             None => self.page.add(&fields),
         }
         Ok(())

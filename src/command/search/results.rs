@@ -77,7 +77,7 @@ impl Picking {
                 self.add(piece)?;
             } else if let Some(mut statistics) = self.statistics {
                 statistics.is_partial = self.is_partial;
-                let encoded = postcard::to_stdvec(&statistics).expect("plain data");
+                let encoded = postcard::to_vec(&statistics).expect("plain data");
                 return Ok(Round::Next(args.iter().chain([STATISTICS.as_bytes(), &encoded]).collect()));
             } else if let Some(Reverse(hit)) = self.found.pop() {
                 budget.spend(hit.cost_ns());

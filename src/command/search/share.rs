@@ -173,7 +173,7 @@ impl<W: Work> Walk for Share<W> {
             self.answer.array(left);
         }
         while left > 0 && !budget.is_spent() {
-            let piece = crate::memory::aside(|| postcard::to_stdvec(&self.take())).expect("plain data");
+            let piece = crate::memory::aside(|| postcard::to_vec(&self.take())).expect("plain data");
             self.answer.bulk(&piece);
             budget.spend(cost_ns(&piece));
             left -= 1;

@@ -115,7 +115,7 @@ const FEW_SOURCES: usize = 4;
 const REMEMBERED_BYTES: usize = 4 * size_of::<Element>();
 
 /// The source sets; `None` for a missing key.
-type Sources<'a> = SmallVec<[Option<&'a Set>; 4]>;
+type Sources<'a> = SmallVec<Option<&'a Set>, 4>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -135,7 +135,7 @@ fn sources<'k>(keys: &'k mut Keys<'_>, names: Args, operation: Operation) -> Res
     // A repeated key changes nothing, except that the first may be subtracted from itself.
     let mut seen: HashSet<&[u8], ahash::RandomState> = HashSet::default();
     let needed = names.iter().enumerate().filter(|&(at, name)| at < FEW_SOURCES || seen.insert(name));
-    let mut all = SmallVec::<[(usize, &[u8], Option<&Set>); 4]>::new();
+    let mut all = SmallVec::<(usize, &[u8], Option<&Set>), 4>::new();
     for (_, name) in needed {
         let set = keys.peek_as::<Set>(name)?;
         all.push((keys.outline(name).map_or(set.map_or(0, Set::len), |outline| outline.len), name, set));
@@ -189,7 +189,7 @@ fn names_and_limit(args: Args<'_>, operation: Operation) -> Result<(Args<'_>, us
 
 /// Visits the members common to all `sources` until `visit` returns false.
 fn intersect(sources: Sources<'_>, mut visit: impl FnMut(Element<'_>) -> bool) {
-    let Some(sets) = sources.into_iter().collect::<Option<SmallVec<[&Set; 4]>>>() else { return };
+    let Some(sets) = sources.into_iter().collect::<Option<SmallVec<&Set, 4>>>() else { return };
     let Some((smallest, others)) = sets.split_first() else { return };
     for member in smallest.iter() {
         if others.iter().all(|set| set.contains(member)) && !visit(member) {
@@ -314,7 +314,7 @@ fn sunionstore(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn subtract<'a>(sources: &Sources<'a>, limit: usize, visit: impl FnMut(Element<'a>)) {
     let Some((first, others)) = sources.split_first() else { return };
     // The largest set is the most likely to contain the member.
-    let mut others: SmallVec<[&Set; 4]> = others.iter().flatten().copied().collect();
+    let mut others: SmallVec<&Set, 4> = others.iter().flatten().copied().collect();
     if first.is_some_and(|first| others.iter().any(|other| std::ptr::eq(*other, first))) {
         return;
     }

@@ -311,7 +311,7 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
         ids.iter().for_each(|_| cx.out.int(-1));
         return Ok(());
     };
-    let (mut done, mut gone) = (SmallVec::<[StreamId; 2]>::new(), 0);
+    let (mut done, mut gone) = (SmallVec::<StreamId, 2>::new(), 0);
     for id in stream_ids(ids)? {
         if !stream.group_mut(name).is_some_and(|group| group.forget(id)) {
             cx.out.int(-1);
@@ -337,7 +337,7 @@ fn xackdel(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn xreadgroup(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let read = ReadArgs::parse(args, true)?;
     let (group, consumer) = read.group.ok_or(error::SYNTAX)?;
-    let mut starts = SmallVec::<[_; 4]>::new();
+    let mut starts = SmallVec::<_, 4>::new();
     let (mut entries, mut reply_bytes) = (0, 0);
     for (key, arg) in read.keys.iter().zip(read.ids) {
         let stream = cx.keys.update_as::<Stream>(key)?;
@@ -486,7 +486,7 @@ fn tell_new(
     let last = stream.groups()[group_name].last_id;
     let start = last.next().filter(|_| stream.last_id > last);
     let new = start.into_iter().flat_map(|start| stream.range(start, StreamId::MAX));
-    let mut ids = SmallVec::<[StreamId; 16]>::new();
+    let mut ids = SmallVec::<StreamId, 16>::new();
     for entry in new.take(read.count - claimed.len()) {
         if read.claim.is_some() {
             claim::reply_delivery(cx.out, &entry, 0, 0);

@@ -132,7 +132,7 @@ impl<'a> ReadArgs<'a> {
     }
 
     /// The request for the stream `key` alone, from `id` on.
-    pub(crate) fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<[&'a [u8]; 16]> {
+    pub(crate) fn alone(&self, args: Args<'a>, key: &'a [u8], id: &'a [u8]) -> SmallVec<&'a [u8], 16> {
         args.first(self.ids_at - self.keys.len()).iter().chain([key, id]).collect()
     }
 

@@ -51,7 +51,7 @@ struct FieldOperation {
     action: Action,
 }
 
-type Steps = SmallVec<[FieldOperation; 4]>;
+type Steps = SmallVec<FieldOperation, 4>;
 
 fn parse_steps(args: Args, max_bytes: u64) -> Result<Steps, CmdError> {
     let mut steps = Steps::new();
@@ -111,7 +111,7 @@ fn run(cx: &mut Cx, args: Args, may_write: bool) -> Result<(), CmdError> {
     if !may_write {
         return Err(CmdError::new("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    let mut replies = SmallVec::<[Option<i64>; 4]>::new();
+    let mut replies = SmallVec::<Option<i64>, 4>::new();
     let perform_all = |bytes: &mut [u8]| {
         let (mut wrote, mut changed) = (false, false);
         for step in &steps {

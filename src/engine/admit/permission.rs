@@ -239,7 +239,7 @@ fn note(state: &State, client: &Client, refusal: Refusal) {
 
 /// Describes a request as ACL selectors see it, and passes that to `look`.
 fn with_request<R>(state: &State, db: usize, row: &Row, args: Args, look: impl FnOnce(&Request) -> R) -> R {
-    let mut keys: SmallVec<[(usize, &[u8], Access); 4]> = SmallVec::new();
+    let mut keys: SmallVec<(usize, &[u8], Access), 4> = SmallVec::new();
     // If the arguments do not fit the specifications, the command itself refuses them.
     let _ = spec::visit(row.command, args, &mut |at, usage| {
         let access = Access {
@@ -254,7 +254,7 @@ fn with_request<R>(state: &State, db: usize, row: &Row, args: Args, look: impl F
         Channels::All | Channels::Patterns => usize::MAX,
     };
     let is_pattern = row.command.channels == Channels::Patterns;
-    let channels: SmallVec<[(usize, &[u8], bool); 4]> =
+    let channels: SmallVec<(usize, &[u8], bool), 4> =
         (1..args.len()).take(count).map(|at| (at, &args[at], is_pattern)).collect();
     let mut databases = row.command.named_databases(args, state.keyspace.databases());
     if row.is(Fact::NamesCache) {

@@ -284,14 +284,14 @@ impl Forwarded {
 }
 
 /// The parts of a request: nearly always one.
-pub(crate) type Parts = SmallVec<[Part; 1]>;
+pub(crate) type Parts = SmallVec<Part, 1>;
 
 /// The part of a request that goes to one node.
 pub struct Part {
     /// The receiver.
     pub(crate) target: Target,
     /// The request, or the queued requests of a transaction.
-    pub(crate) requests: SmallVec<[OwnedArgs; 1]>,
+    pub(crate) requests: SmallVec<OwnedArgs, 1>,
     /// The kind of request.
     pub(crate) form: Form,
     /// Whether it changes nothing, so that it may be sent again if it is unknown whether it ran.
@@ -393,7 +393,7 @@ impl Part {
         let blocks = command.needs_attempts(request.as_args());
         Part {
             target,
-            requests: SmallVec::from_buf([request]),
+            requests: SmallVec::from([request]),
             form: if blocks { Form::Blocking(0) } else { Form::Single },
             is_repeatable: !command.may_change() || command.is(Fact::Sliced),
             is_recorded: false,

@@ -374,7 +374,7 @@ mod tests {
         let mut partition = state.keyspace.enter(number);
         let expired = Extras { expires_at: Some(2), ..Extras::default() };
         partition.dbs[0].insert(Entry::new(b"k", Payload::string(b"v"), expired), 1);
-        let held = Held::from_buf([(number, partition)]);
+        let held = Held::inline([(number, partition)]);
         let queued = |line: &str| {
             let args = OwnedArgs::from_iter(line.split(' ').map(str::as_bytes));
             (table::find(args.as_args()).expect("a command"), args)

@@ -10,7 +10,7 @@ use crate::text::number::parse_i64;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
 use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The decoded elements of answers up to this size count against `maxmemory` during a merge. For larger answers they
 /// are set aside.
@@ -112,7 +112,7 @@ fn by_place(out: &mut Output, frames: &[OwnedFrame], combine: fn(&mut dyn Iterat
 fn figures(out: &mut Output, frames: &[OwnedFrame]) {
     let first = frames.first().map_or(&[][..], elements);
     out.map(first.len() / 2);
-    for (at, pair) in first.chunks_exact(2).enumerate() {
+    for (at, pair) in first.as_chunks::<2>().0.iter().enumerate() {
         let numbers = frames.iter().filter_map(|frame| as_int(elements(frame).get(2 * at + 1)?));
         bulk(out, pair.first());
         match as_int(&pair[1]) {
@@ -127,7 +127,8 @@ fn figures(out: &mut Output, frames: &[OwnedFrame]) {
 fn places(parts: &[&[usize]], proto: Proto, answers: &[Vec<u8>]) -> Vec<u8> {
     let null: &[u8] = if proto == Proto::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
     let mut digits = itoa::Buffer::new();
-    let mut places: SmallVec<[&[u8]; 32]> = smallvec![null; parts.iter().map(|part| part.len()).sum()];
+    let mut places: SmallVec<&[u8], 32> =
+        std::iter::repeat_n(null, parts.iter().map(|part| part.len()).sum()).collect();
     for (part, answer) in parts.iter().zip(answers) {
         let mut rest = line(answer).map_or(&[][..], |(_, start)| &answer[start..]);
         for place in *part {

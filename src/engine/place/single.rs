@@ -262,7 +262,7 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     let may_read_copy = leased::may_ask_copy(context)
         && held.len() == 1
         && leased::is_plain_read(context.state, command, args);
-    let request = push(context, Parts::from_buf([part]), Merge::Only);
+    let request = push(context, Parts::inline([part]), Merge::Only);
     request.caller.holds |= holds;
     request.may_read_copy = may_read_copy;
 }

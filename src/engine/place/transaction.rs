@@ -23,7 +23,7 @@ use crate::engine::table::{self, Row};
 use crate::state::cluster::Route;
 use crate::state::keyspace::Held;
 use shoal_protocol::resp::Args;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
 /// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
@@ -195,7 +195,7 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
                 count_for_regions(context, row.command, args, held, true);
             }
             if may_write(multi) {
-                waves::note_own_change(context, &queued(multi).collect::<SmallVec<[_; 4]>>(), held);
+                waves::note_own_change(context, &queued(multi).collect::<SmallVec<_, 4>>(), held);
             }
             context.client.would_overtake(state).then_some(Flow::Contended)
         }
@@ -238,7 +238,7 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, wave: Opti
     let holds = publishes && context.client.has_unheard();
     let had_local_part = context.client.pipeline.has_local_part;
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
-    let caller = &mut push(context, smallvec![part], Merge::Only).caller;
+    let caller = &mut push(context, SmallVec::from([part]), Merge::Only).caller;
     caller.holds |= holds;
     caller.watch = (!watched.is_empty()).then(|| Box::new(Watch::Requires(watched)));
     if let Some(wave) = wave {
@@ -273,7 +273,7 @@ fn when(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> When {
     if context.client.pipeline.forwarded.is_empty() && !waves::has_own_changes(context.client, held) {
         return When::Now;
     }
-    let mut commands: SmallVec<[_; 4]> = queued(multi).collect();
+    let mut commands: SmallVec<_, 4> = queued(multi).collect();
     // PUBLISH needs no wave, as the messages of the transaction are held until the earlier requests are answered.
     commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
     // Waves do not order requests by watched keys, so a transaction under WATCH runs either at once or after all

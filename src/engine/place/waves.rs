@@ -439,8 +439,7 @@ impl Precedence {
         let db = request.caller.db;
         let in_resp = if part.form == Form::Memcached { &[][..] } else { &part.requests[..] };
         let all = in_resp.iter().map(|args| args.as_args());
-        let commands: SmallVec<[_; 2]> =
-            all.filter_map(|args| Some((table::find(args).ok()?, args))).collect();
+        let commands: SmallVec<_, 2> = all.filter_map(|args| Some((table::find(args).ok()?, args))).collect();
         // The record of a read only refers to a long string, but would copy a whole collection to the replicas. It is
         // cheaper to make later changes wait for such a read, which then needs no record.
         let is_long_read = has_long_answers

@@ -17,7 +17,7 @@ use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::Mode;
 use shoal_protocol::resp::Args;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 /// How the answers to a request that all nodes answer together are merged; `None` for other requests.
 pub(super) fn shared(command: &Command) -> Option<Merge> {
@@ -49,7 +49,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
     let part = |target| Part::new(target, command, args);
     let in_partition = |partition| {
         let is_here = redirects || cluster.leads(partition) && cluster.has_lease();
-        (!is_here).then(|| (smallvec![part(Target::Partition(partition))], Merge::Only))
+        (!is_here).then(|| (SmallVec::from([part(Target::Partition(partition))]), Merge::Only))
     };
     let (keyspace, db) = (&context.state.keyspace, context.client.db);
     let reached = || reach(&keyspace.sharding(), db, keyspace.databases(), command, args);
@@ -80,7 +80,7 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
             // An invalid cursor is refused here.
             let partition = first_scanned(context, command, args)?;
             let merge = Merge::Scan(crate::engine::scan::count(args));
-            Some((smallvec![part(Target::Partition(partition))], merge))
+            Some((SmallVec::from([part(Target::Partition(partition))]), merge))
         }
         Spread::Slot => in_partition(partition_of_slot(&keyspace.sharding(), args)?),
         Spread::Subcommand => match (command.inspect.reach)(context.state, context.client, args) {

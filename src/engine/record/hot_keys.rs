@@ -23,7 +23,7 @@ pub(crate) fn count(state: &State, client: &ClientShared, command: &Command, arg
 
 #[cold]
 fn count_keys(state: &State, command: &Command, args: Args, cost: Cost) {
-    let mut keys: SmallVec<[&[u8]; 8]> = SmallVec::new();
+    let mut keys: SmallVec<&[u8], 8> = SmallVec::new();
     spec::visit(command, args, &mut |at, _| keys.extend(args.get(at)));
     let header = |len: usize| "*0\r\n".len() + len.checked_ilog10().unwrap_or(0) as usize;
     let request =
@@ -39,7 +39,7 @@ pub(super) fn count_memcached(state: &State, words: Args, has_value: bool, exten
     // Leave out the value of `ms`, which must not be mistaken for a flag.
     let flags = words.first(words.len() - usize::from(has_value && &words[0] == b"ms"));
     let decoded;
-    let keys: SmallVec<[&[u8]; 8]> = match &words[0] {
+    let keys: SmallVec<&[u8], 8> = match &words[0] {
         b"get" | b"gets" => words.iter().skip(1).collect(),
         b"gat" | b"gats" => words.iter().skip(2).collect(),
         b"mg" | b"ms" | b"md" | b"ma" | b"me" if flags.iter().skip(2).any(|flag| flag == b"b") => {

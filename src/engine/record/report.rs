@@ -215,7 +215,7 @@ impl Report {
     }
 
     fn add(&mut self, event: &Event) {
-        postcard::to_io(event, &mut self.events)
+        postcard::to_extend(event, &mut self.events)
             .expect("a vector takes all bytes, and the lengths are known");
     }
 
@@ -307,7 +307,7 @@ pub(crate) fn capture<R>(
     }
     let stats = context.stats;
     let before = (stats.hits.get(), stats.misses.get());
-    let memcached_before: Option<SmallVec<[u64; 32]>> =
+    let memcached_before: Option<SmallVec<u64, 32>> =
         is_memcached.then(|| stats.memcache.all().iter().map(Counter::get).collect());
     let result = work(context);
     let report = &mut context.client.report;

@@ -194,8 +194,8 @@ impl Exec {
 }
 
 /// The partitions of the queued commands and the watched keys, in ascending order; `None` if all are needed.
-fn partitions_of(context: &RequestContext, multi: &Multi, sharding: &Sharding) -> Option<SmallVec<[u8; 8]>> {
-    let mut partitions: SmallVec<[u8; 8]> = SmallVec::new();
+fn partitions_of(context: &RequestContext, multi: &Multi, sharding: &Sharding) -> Option<SmallVec<u8, 8>> {
+    let mut partitions: SmallVec<u8, 8> = SmallVec::new();
     let mut db = context.client.db;
     let mut needs_all = false;
     for (row, args) in &multi.queue {

@@ -194,7 +194,7 @@ fn slice(
         let Some(partition) = entered else { return Ok(End::Paused(Flow::Contended)) };
         let is_late =
             partition.is_newer_than(context.client.known()) || place::is_misrouted(state, context.client);
-        let held = Held::from_buf([(number, partition)]);
+        let held = Held::inline([(number, partition)]);
         match if state.cluster.is_on() { state.cluster.route(&held) } else { Route::Here } {
             Route::Here if !is_late => match locked::await_visit(&held[0].1, mode) {
                 Some(ticket) => return Ok(End::Paused(Flow::Wait(ticket))),

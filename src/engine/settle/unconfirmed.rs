@@ -25,7 +25,7 @@ use crate::state::clients::waiting::Waiter;
 use crate::state::keyspace::partition::Sharding;
 use bytes::Bytes;
 use shoal_protocol::resp::{Args, Limits, Mark, Output, OwnedArgs, Proto, RequestParser};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// For how many replies a connection keeps room between two batches.
@@ -283,7 +283,7 @@ impl Transaction {
 }
 
 /// Answers, each with its place in the output.
-pub(crate) type Inserts = SmallVec<[(Mark, Bytes); 1]>;
+pub(crate) type Inserts = SmallVec<(Mark, Bytes), 1>;
 
 /// The answers to the forwarded requests of a batch.
 #[derive(Default)]
@@ -436,7 +436,7 @@ impl Later<'_> {
                     return unknown;
                 };
                 let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
-                let mut again = Forwarded::new(Mark::default(), smallvec![part], merge, caller);
+                let mut again = Forwarded::new(Mark::default(), SmallVec::from([part]), merge, caller);
                 (again.is_counted, again.sharding) = (false, sharding);
                 if is_bulk_read(&again.parts[0]) && !entry.is_partial {
                     again.validation = Validation::of(self.state, again.footprints(self.state).len());
@@ -505,7 +505,7 @@ fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
     }
     let mut parser = RequestParser::new();
     let limits = Limits { max_bulk: bytes.len(), ..Limits::default() };
-    let mut requests = SmallVec::<[OwnedArgs; 1]>::new();
+    let mut requests = SmallVec::<OwnedArgs, 1>::new();
     let mut footprints = Vec::new();
     let mut commands = Vec::new();
     while !bytes.is_empty() {

@@ -277,7 +277,7 @@ impl Command {
 
     /// The databases that a request refers to, of `count` existing ones: for each, the position of the
     /// argument and the number. Empty if any of them does not exist, because the request then fails.
-    pub(crate) fn named_databases(&self, args: Args, count: usize) -> SmallVec<[(usize, usize); 4]> {
+    pub(crate) fn named_databases(&self, args: Args, count: usize) -> SmallVec<(usize, usize), 4> {
         let number = |at: usize| {
             let number = args.get(at).and_then(parse_i64).and_then(|number| usize::try_from(number).ok());
             number.filter(|number| *number < count).map(|number| (at, number))

@@ -27,7 +27,7 @@ pub(crate) fn resolve(first_db: usize, row: Option<&Row>, args: Args) -> Option<
 
 /// The positions of the arguments that name database 0.
 #[inline]
-pub(crate) fn places_of_zero(command: &Command, args: Args) -> SmallVec<[usize; 2]> {
+pub(crate) fn places_of_zero(command: &Command, args: Args) -> SmallVec<usize, 2> {
     if matches!(command.databases, Databases::None | Databases::All) {
         return SmallVec::new();
     }

@@ -63,9 +63,7 @@ pub(in crate::engine) fn needs_by_slot(command: &Command, args: Args, known: Opt
         [] => Needs::Nothing,
         specs => {
             if let at @ 1.. = super::spec::only_key(specs) {
-                return args
-                    .get(at)
-                    .map_or(Needs::Nothing, |key| Needs::Keys(Routed::from_buf([locate(key)])));
+                return args.get(at).map_or(Needs::Nothing, |key| Needs::Keys(Routed::inline([locate(key)])));
             }
             let mut routed = Routed::new();
             for spec in specs {
@@ -106,9 +104,7 @@ fn with_homes(needs: Needs, sharding: &Sharding, db: usize, command: &Command, a
         }
         (Needs::Keys(routed), None) => routed,
         // SORT with patterns, and scripts that declare no keys.
-        (Needs::All | Needs::Nothing, Some(home)) if !command.keys.is_empty() => {
-            Routed::from_buf([only(home)])
-        }
+        (Needs::All | Needs::Nothing, Some(home)) if !command.keys.is_empty() => Routed::inline([only(home)]),
         (other, _) => return other,
     };
     // MOVE and COPY put their last key into another database.

@@ -12,7 +12,7 @@ use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 
 /// The locks of one request.
-pub(crate) type Uses = SmallVec<[Use; 2]>;
+pub(crate) type Uses = SmallVec<Use, 2>;
 
 /// Whether a request may use keys that its arguments do not name. That says nothing about the commands of a script.
 pub(crate) fn has_unnamed_keys(command: &Command, args: Args) -> bool {

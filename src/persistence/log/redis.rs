@@ -92,7 +92,8 @@ fn listed(manifest: &[u8]) -> Result<Vec<String>, String> {
         }
         let words = shoal_protocol::resp::words(line).unwrap_or_default();
         let field = |name: &str| {
-            let pair = words.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
+            let pair =
+                words.as_chunks::<2>().0.iter().find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
             std::str::from_utf8(&pair[1]).ok()
         };
         match (field("file").filter(|name| !name.contains('/')), field("type")) {

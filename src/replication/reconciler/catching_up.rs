@@ -218,7 +218,7 @@ impl Reconciler {
             return Vec::new();
         };
         self.queries.failing_since_ns.remove(&node);
-        let bytes = postcard::experimental::serialized_size(&(queries, &answers)).unwrap_or(0) as u64;
+        let bytes = postcard::serialized_size(&(queries, &answers)).unwrap_or(0) as u64;
         state.cluster.syncs.lock().bytes += bytes;
         if answers.iter().all(|answer| *answer == Answer::Later) {
             return Vec::new();

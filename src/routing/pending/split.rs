@@ -10,7 +10,7 @@ use crate::routing::{multiget, proto};
 use crate::state::keyspace::partition::PartitionSet;
 use crate::worker::REQUEST_TIMEOUT;
 use shoal_protocol::resp::OwnedArgs;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::time::Instant;
 
 impl PendingRequest<'_> {
@@ -86,7 +86,7 @@ pub(super) fn split_by_key(request: &Forwarded, part: &Part) -> Vec<Part> {
         let mut request = OwnedArgs::from(args.first(1));
         args.from(first).first(stride).iter().chain(common).for_each(|arg| request.push(arg));
         let target = Target::Partition(partition_of(&args[first]));
-        Part { target, requests: smallvec![request], places: vec![*place], ..*part }
+        Part { target, requests: SmallVec::from([request]), places: vec![*place], ..*part }
     };
     part.places.iter().enumerate().map(of_key).collect()
 }
@@ -101,9 +101,11 @@ pub(super) fn group_by_partition(by_key: Vec<Part>) -> Vec<Part> {
                 key_args.from(1).iter().for_each(|arg| other.requests[0].push(arg));
                 other.places.extend(&one.places);
             }
-            None => {
-                parts.push(Part { requests: smallvec![key_args.into()], places: one.places.clone(), ..*one })
-            }
+            None => parts.push(Part {
+                requests: SmallVec::from([key_args.into()]),
+                places: one.places.clone(),
+                ..*one
+            }),
         }
     }
     if let Some(first) = by_key.first() {

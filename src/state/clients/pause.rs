@@ -49,7 +49,7 @@ impl Period {
 
     /// The setting that stores it.
     pub(crate) fn entry(self) -> Entry {
-        Key::Pause.entry(postcard::to_stdvec(&Numbered(self)).ok())
+        Key::Pause.entry(postcard::to_vec(&Numbered(self)).ok())
     }
 
     /// What holds if `next` is asked for at `now_ms`. A pause in force is not shortened, and keeps holding what it holds.

@@ -215,14 +215,14 @@ impl Gateways {
         question: &Question,
     ) -> impl Future<Output = Option<Bytes>> + use<> {
         let link = self.known.lock().get(&node).map(|known| known.link.clone());
-        let payload = postcard::to_stdvec(question).unwrap_or_default();
+        let payload = postcard::to_vec(question).unwrap_or_default();
         let reply = link.and_then(|link| link.try_request(QUESTION, &payload).ok());
         async { reply?.await.ok() }
     }
 
     /// Sends [`Question::News`] to the gateways that have a lease of this member.
     pub(crate) fn tell_news(&self, now_ns: u64) {
-        let payload = postcard::to_stdvec(&Question::News).unwrap_or_default();
+        let payload = postcard::to_vec(&Question::News).unwrap_or_default();
         for known in self.known.lock().values().filter(|known| now_ns < known.leased_until_ns) {
             // If this is lost, the gateway gets the map with its next lease.
             let _ = known.link.try_send(QUESTION, &payload);

@@ -122,10 +122,10 @@ mod tests {
     #[test]
     fn reports_add_up_and_are_short_when_idle() {
         let mut sum = Progress::default();
-        assert_eq!(postcard::to_stdvec(&sum).unwrap().len(), 5);
+        assert_eq!(postcard::to_vec(&sum).unwrap().len(), 5);
         let left = Left { comparing: 1, catching_up: 2, full: [0, 3, 0], unused: 0, keys: 50 };
         let told = Progress { left: VecMap::from([(7, left)]), full_syncs: [1, 0, 2], unused: 0 };
-        assert_eq!(postcard::to_stdvec(&told).unwrap(), [1, 7, 1, 2, 0, 3, 0, 0, 50, 1, 0, 2, 0]);
+        assert_eq!(postcard::to_vec(&told).unwrap(), [1, 7, 1, 2, 0, 3, 0, 0, 50, 1, 0, 2, 0]);
         sum.merge(&told);
         sum.merge(&told);
         assert_eq!((sum.left[&7].copies(), sum.left[&7].keys, sum.full_syncs), (12, 100, [2, 0, 4]));

@@ -23,7 +23,7 @@ impl State {
         if before != at_ms && self.cluster.is_on() {
             // With the lock held, the last proposal has the last schedule.
             let flushes = self.memcache.flushes.lock();
-            let value = postcard::to_stdvec(&Vec::from_iter(flushes.iter())).ok();
+            let value = postcard::to_vec(&Vec::from_iter(flushes.iter())).ok();
             self.cluster.propose_settings(vec![Key::DelayedFlushes.entry(value)]);
         }
     }

@@ -85,12 +85,12 @@ impl Audience {
     }
 
     /// The neighbours that are up, or in touch with this node.
-    pub(crate) fn reachable(&self) -> SmallVec<[Arc<Neighbour>; 4]> {
+    pub(crate) fn reachable(&self) -> SmallVec<Arc<Neighbour>, 4> {
         self.neighbours.read().iter().filter(|node| node.outbox.is_open()).cloned().collect()
     }
 
     /// Those of them that are told this node's subscriptions.
-    fn reachable_members(&self) -> SmallVec<[Arc<Neighbour>; 4]> {
+    fn reachable_members(&self) -> SmallVec<Arc<Neighbour>, 4> {
         let neighbours = self.neighbours.read();
         neighbours
             .iter()

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The subscribers of this node and of some others.
 pub(crate) struct Census<'s> {
     state: &'s State,
-    others: SmallVec<[Arc<Neighbour>; 4]>,
+    others: SmallVec<Arc<Neighbour>, 4>,
 }
 
 impl<'s> Census<'s> {

@@ -33,7 +33,7 @@ pub(crate) fn node(map: &Metadata) -> Option<NodeId> {
 pub(crate) struct Dispatch {
     pub(crate) parcel: Arc<Parcel>,
     /// The nodes that want it come first. Each has the process that it had then.
-    outboxes: SmallVec<[(Arc<Outbox>, u64); 3]>,
+    outboxes: SmallVec<(Arc<Outbox>, u64), 3>,
     /// How many want it. Nobody waits for the others.
     wanted: usize,
 }

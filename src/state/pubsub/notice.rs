@@ -265,9 +265,10 @@ pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
 }
 
 /// The inverse of [`encode_items`].
-pub(crate) fn decode_items(bytes: &[u8]) -> postcard::Result<Items> {
+pub(crate) fn decode_items(bytes: &[u8]) -> std::io::Result<Items> {
     type Encoded = (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>);
-    let (mut items, dbs, Numbered(Fields { routes, knows_hub })): Encoded = postcard::from_bytes(bytes)?;
+    let (mut items, dbs, Numbered(Fields { routes, knows_hub })): Encoded =
+        postcard::from_bytes(bytes).map_err(std::io::Error::other)?;
     let changes = items.iter_mut().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_mut(change),
         Item::Broadcast(changes) => changes,

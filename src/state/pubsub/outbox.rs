@@ -319,7 +319,7 @@ impl Outbox {
 
 /// The outboxes of some nodes, which may include this one.
 #[derive(Default)]
-pub(crate) struct Targets(SmallVec<[Arc<Outbox>; 3]>);
+pub(crate) struct Targets(SmallVec<Arc<Outbox>, 3>);
 
 impl Targets {
     pub(crate) fn is_empty(&self) -> bool {
@@ -353,7 +353,7 @@ impl Targets {
 
 /// The numbers of items that somebody waits for, in the outboxes of their nodes.
 #[derive(Clone, Default)]
-pub(crate) struct Arrivals(SmallVec<[(Arc<Outbox>, u64); 2]>);
+pub(crate) struct Arrivals(SmallVec<(Arc<Outbox>, u64), 2>);
 
 impl Arrivals {
     /// Adds the item with this `number`, unless it has arrived.

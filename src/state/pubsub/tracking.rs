@@ -267,7 +267,7 @@ impl Tracking {
     ) {
         let Some(readers) = self.edit(partition, |table| table.remove(key)) else { return };
         let all = self.all.read();
-        let mut told_nodes = SmallVec::<[NodeId; 4]>::new();
+        let mut told_nodes = SmallVec::<NodeId, 4>::new();
         for &reader in &readers {
             let Some(tracker) = all.tracker_of(reader) else { continue };
             let mut tell = |db| {

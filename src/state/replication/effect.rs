@@ -288,7 +288,7 @@ fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
     let len = encoded_len(value);
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);
-    postcard::to_io(value, out).expect("writing to a vector cannot fail");
+    postcard::to_extend(value, out).expect("writing to a vector cannot fail");
 }
 
 /// Writes the effect that tells a replica of `notices`.

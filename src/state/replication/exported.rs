@@ -98,7 +98,7 @@ impl<'a> Exported<'a> {
             Exported::Followed => out.push(3),
             Exported::Whole(change, partitions) => {
                 out.push(4);
-                effect::bytes(out, &postcard::to_stdvec(&change).unwrap_or_default());
+                effect::bytes(out, &postcard::to_vec(&change).unwrap_or_default());
                 effect::bytes(out, &partitions.to_bytes());
             }
         }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 /// The positions that must be acknowledged, by replicas and by the log, before a client gets its reply.
 #[derive(Default)]
 pub struct Waits {
-    replicas: SmallVec<[(Arc<ReplicationStream>, u64); 2]>,
+    replicas: SmallVec<(Arc<ReplicationStream>, u64), 2>,
     /// See [`Waits::additions`].
     additions: u32,
     log: Option<(LogHandle, Goal)>,

@@ -67,7 +67,7 @@ impl Definitions {
             record.changed.entry(setting.clone()).or_insert_with(first).after = value.as_deref().map(xxh3_64);
         }
         for (db, record) in records {
-            changes.push(Key::SearchUndo(db).entry(Some(postcard::to_stdvec(&record).expect("plain data"))));
+            changes.push(Key::SearchUndo(db).entry(Some(postcard::to_vec(&record).expect("plain data"))));
         }
         changes
     }
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_stored_record_can_be_read() {
         let setting = alias(0, "").setting();
-        let stored = [vec![1, 2, 3, 1], postcard::to_stdvec(&setting).unwrap(), vec![1, 1, 7, 1, 9]].concat();
+        let stored = [vec![1, 2, 3, 1], postcard::to_vec(&setting).unwrap(), vec![1, 1, 7, 1, 9]].concat();
         let record: Record = postcard::from_bytes(&stored).unwrap();
         let changed = &record.changed[&setting];
         assert_eq!((record.owner, &changed.before, changed.after), (OWNER, &Some(vec![7]), Some(9)));

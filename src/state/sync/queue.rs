@@ -44,7 +44,7 @@ const SETBACK_LIFETIME: Duration = Duration::from_secs(1);
 /// Up to 256 locks, known by their indexes.
 type Locks<T> = [CachePadded<Lock<T>>];
 /// Locks that have been taken, with their indexes.
-type Taken<'a, T> = SmallVec<[(u8, Guard<'a, T>); 1]>;
+type Taken<'a, T> = SmallVec<(u8, Guard<'a, T>), 1>;
 
 /// Why a request has failed to get its locks.
 #[derive(Clone, Copy)]
@@ -154,7 +154,7 @@ impl Queue {
     #[cold]
     fn take_contended<'a, T>(&self, locks: &'a Locks<T>, numbers: Vec<u8>) -> Option<Taken<'a, T>> {
         if let [only] = numbers[..] {
-            return Some(Taken::from_buf([(only, self.take_one(locks, only)?)]));
+            return Some(Taken::inline([(only, self.take_one(locks, only)?)]));
         }
         let (behind, turn) = match SETBACKS.with_borrow_mut(|setbacks| setbacks.remove(&numbers)) {
             Some(last) if locks[usize::from(last.behind)].is_slow() => (last.behind, last.turn),
@@ -213,10 +213,10 @@ impl Queue {
         };
         check_holders()?;
         self.waits.add(1);
-        let mut ascending = SmallVec::<[u8; 32]>::from_slice(numbers);
+        let mut ascending = SmallVec::<u8, 32>::from(numbers);
         ascending.sort_unstable();
         debug_assert!(ascending.is_sorted_by(|one, next| one < next), "a request would wait for itself");
-        let _turns: SmallVec<[_; 32]> =
+        let _turns: SmallVec<_, 32> =
             ascending.iter().map(|number| locks[usize::from(*number)].await_turn()).collect();
         check_holders()?;
 

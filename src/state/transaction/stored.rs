@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 pub(crate) struct StoredChange {
     pub(crate) effects: Vec<u8>,
     /// The encoding of the later fields.
-    pub(crate) rest: SmallVec<[u8; 56]>,
+    pub(crate) rest: SmallVec<u8, 56>,
 }
 
 /// Keys with their databases.
@@ -25,14 +25,15 @@ impl StoredChange {
         events: &[Event],
     ) -> StoredChange {
         let fields = (Keys(keys), client, events, Requests::default());
-        let rest = postcard::to_extend(&fields, SmallVec::new()).expect("memory takes all bytes");
+        let mut rest = SmallVec::new();
+        postcard::to_extend(&fields, &mut rest).expect("memory takes all bytes");
         StoredChange { effects, rest }
     }
 
     /// Takes the encoding of a [`PartitionChange`]; `None` if its effects are truncated.
     pub(crate) fn read(encoded: &[u8]) -> Option<StoredChange> {
         let (effects, rest) = postcard::take_from_bytes::<&[u8]>(encoded).ok()?;
-        Some(StoredChange { effects: effects.to_vec(), rest: SmallVec::from_slice(rest) })
+        Some(StoredChange { effects: effects.to_vec(), rest: SmallVec::from(rest) })
     }
 
     /// `None` if it is damaged.

@@ -8,12 +8,14 @@ use std::fmt;
 
 /// Encodes a message or a result. It is measured first, which costs less than growing its buffer.
 pub(crate) fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_io(value, Vec::with_capacity(encoded_len(value))).expect("memory takes all bytes")
+    let mut bytes = Vec::with_capacity(encoded_len(value));
+    postcard::to_extend(value, &mut bytes).expect("memory takes all bytes");
+    bytes
 }
 
 /// How many bytes the encoding of `value` takes.
 pub(in crate::state) fn encoded_len(value: &impl serde::Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).expect("it only counts")
+    postcard::serialized_size(value).expect("it only counts")
 }
 
 /// Bytes that are written at once.
@@ -120,7 +122,7 @@ pub(super) mod args {
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<OwnedArgs, A::Error> {
-            let mut all = SmallVec::<[&[u8]; 8]>::new();
+            let mut all = SmallVec::<&[u8], 8>::new();
             while let Some(arg) = sequence.next_element()? {
                 all.push(arg);
             }

@@ -53,7 +53,7 @@ pub(crate) fn layout(settings: &Settings) -> u64 {
     let servers: Vec<_> =
         settings.servers.iter().map(|server| (server.address(), server.weight, &server.name)).collect();
     let placement = (servers.len() > 1).then_some((hash, distribution, hash_tag));
-    let mut bytes = postcard::to_stdvec(&(kind.name(), &servers, placement, db)).expect("it is plain data");
+    let mut bytes = postcard::to_vec(&(kind.name(), &servers, placement, db)).expect("it is plain data");
     if let Some(name) = &settings.primary_name {
         bytes.extend(name.bytes());
     }

@@ -107,7 +107,7 @@ impl<'a> Record<'a> {
 
 /// Encodes `value` as the name of a server.
 fn as_name(kind: char, value: &impl Serialize) -> String {
-    format!("{kind}{}", BASE64_STANDARD.encode(postcard::to_stdvec(value).expect("it is plain data")))
+    format!("{kind}{}", BASE64_STANDARD.encode(postcard::to_vec(value).expect("it is plain data")))
 }
 
 /// Decodes a name from [`as_name`]. `text` is the name without its first character.

@@ -23,7 +23,7 @@ const LOCK_RECORD_BYTES: usize = 34;
 pub struct Query<'a> {
     needs_all: bool,
     tags: Sorted<'a>,
-    hashes: SmallVec<[u32; 4]>,
+    hashes: SmallVec<u32, 4>,
 }
 
 impl<'a> Query<'a> {

@@ -9,18 +9,13 @@ use smallvec::SmallVec;
 impl Db {
     /// About `count` random entries as candidates for eviction; with `volatile`, only entries with an expiry.
     /// Pinned entries are none. The result is empty only if there is no candidate at all.
-    pub fn sample(
-        &mut self,
-        rng: &mut fastrand::Rng,
-        volatile: bool,
-        count: usize,
-    ) -> SmallVec<[&Entry; 16]> {
+    pub fn sample(&mut self, rng: &mut fastrand::Rng, volatile: bool, count: usize) -> SmallVec<&Entry, 16> {
         let is_candidate = |entry: &&Entry| (!volatile || entry.expires_at().is_some()) && !entry.is_pinned();
         if volatile && self.volatile * 2 < self.len() {
             let draws = 0..count.min(self.volatile);
-            let drawn: SmallVec<[u32; 16]> =
+            let drawn: SmallVec<u32, 16> =
                 draws.filter_map(|_| self.draw_volatile(rng).map(|(h, _)| h)).collect();
-            let found: SmallVec<_> =
+            let found: SmallVec<_, _> =
                 drawn.into_iter().filter_map(|h| self.volatile_of(h)).filter(is_candidate).collect();
             if !found.is_empty() || self.volatile == 0 {
                 return found;
@@ -31,7 +26,7 @@ impl Db {
         let run = self.table.random_run(rng, count);
         // Without the prefetch, sequential cache misses would take most of the time of an eviction.
         run.iter().for_each(Entry::prefetch_head);
-        let found: SmallVec<_> = run.iter().filter(is_candidate).collect();
+        let found: SmallVec<_, _> = run.iter().filter(is_candidate).collect();
         if !found.is_empty() || self.index.as_ref().is_some_and(|index| index.pinned >= self.len()) {
             return found;
         }

@@ -402,8 +402,8 @@ impl Indexes {
 }
 
 /// Each entry whose key has the hash `h`, with the position of each index that covers it.
-fn tasks<'t>(schemas: &Schemas, table: &'t Table<Entry>, h: u32) -> SmallVec<[(&'t Entry, usize); 4]> {
-    let mut entries = SmallVec::<[&Entry; 2]>::from_iter(table.with_hash(h));
+fn tasks<'t>(schemas: &Schemas, table: &'t Table<Entry>, h: u32) -> SmallVec<(&'t Entry, usize), 4> {
+    let mut entries = SmallVec::<&Entry, 2>::from_iter(table.with_hash(h));
     // Their order in the table changes when that grows.
     entries.sort_unstable_by_key(|entry| entry.key());
     entries.into_iter().flat_map(|entry| schemas.covering(entry.key()).map(move |at| (entry, at))).collect()

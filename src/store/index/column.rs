@@ -31,7 +31,7 @@ const HEAD_BYTES: usize = 8;
 #[derive(PartialEq)]
 pub enum Value {
     Missing,
-    Numbers(SmallVec<[f64; 1]>),
+    Numbers(SmallVec<f64, 1>),
     Terms(Terms),
     Vectors(Vectors),
 }
@@ -53,7 +53,7 @@ impl Value {
 
     /// Its tokens, in order.
     fn tokens(&self) -> Tokens {
-        let mut all: SmallVec<_> = match self {
+        let mut all: Tokens = match self {
             Value::Numbers(numbers) => {
                 numbers.iter().map(|number| u128::from(ordered(*number)) << 64).collect()
             }
@@ -70,7 +70,7 @@ impl Value {
     }
 }
 
-type Tokens = SmallVec<[u128; 4]>;
+type Tokens = SmallVec<u128, 4>;
 
 /// A new value for a document, whose memory is known before the column takes it.
 pub(super) struct Replacement {

@@ -36,7 +36,7 @@ pub enum Selected<'a> {
     Nothing,
     Bytes(Cow<'a, [u8]>),
     /// At least one.
-    Nodes(SmallVec<[Node<'a>; 1]>),
+    Nodes(SmallVec<Node<'a>, 1>),
 }
 
 /// What it has for a [`Field`].

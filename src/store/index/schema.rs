@@ -121,7 +121,7 @@ impl Schema {
         words: Vec<Vec<u8>>,
         paths: &mut json::Budget,
     ) -> Result<Schema, String> {
-        let encoded = postcard::to_stdvec(&(name, &words)).expect("plain data");
+        let encoded = postcard::to_vec(&(name, &words)).expect("plain data");
         let mut schema = Schema {
             name: name.to_vec(),
             words: Vec::new(),

@@ -13,7 +13,7 @@ use super::schema::{Field, Kind, Schema};
 use crate::budget::Budget;
 use crate::defrag::Mover;
 use shoal_base::text::glob::glob_match;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -112,12 +112,12 @@ fn split(terms: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(super) struct Strings<'a> {
     /// One after the other.
     bytes: Cow<'a, [u8]>,
-    ends: SmallVec<[usize; 1]>,
+    ends: SmallVec<usize, 1>,
 }
 
 impl<'a> Strings<'a> {
     pub(super) fn one(bytes: Cow<'a, [u8]>) -> Strings<'a> {
-        Strings { ends: smallvec![bytes.len()], bytes }
+        Strings { ends: SmallVec::from([bytes.len()]), bytes }
     }
 
     pub(super) fn with_capacity(count: usize, bytes: usize) -> Strings<'a> {

@@ -47,8 +47,8 @@ impl Element {
             Element::F64 | Element::F32 => Some(number),
             Element::F16 => Some(f16::from_f64(number).into()),
             Element::Bf16 => Some(bf16::from_f64(number).into()),
-            Element::I8 => Some(number).filter(|_| f64::from(number as i8) == number),
-            Element::U8 => Some(number).filter(|_| f64::from(number as u8) == number),
+            Element::I8 => (f64::from(number as i8) == number).then_some(number),
+            Element::U8 => (f64::from(number as u8) == number).then_some(number),
         }
     }
 }

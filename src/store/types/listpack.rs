@@ -297,7 +297,7 @@ impl Listpack {
 
     /// Appends elements with one resize.
     pub(crate) fn push_back_all<'a>(&mut self, elements: impl IntoIterator<Item = Element<'a>>) {
-        let encoded: SmallVec<[Encoded<'a>; 16]> = elements.into_iter().map(Encoded::new).collect();
+        let encoded: SmallVec<Encoded<'a>, 16> = elements.into_iter().map(Encoded::new).collect();
         let mut at = self.end();
         self.resize_span(at, 0, encoded.iter().map(Encoded::packed_len).sum());
         for entry in &encoded {

@@ -66,11 +66,11 @@ impl StreamId {
 
     /// The id as clients see it, `ms-seq`.
     #[inline]
-    pub fn spelled(self) -> SmallVec<[u8; 48]> {
+    pub fn spelled(self) -> SmallVec<u8, 48> {
         let mut number = itoa::Buffer::new();
-        let mut text = SmallVec::from_slice(number.format(self.ms).as_bytes());
+        let mut text = SmallVec::from(number.format(self.ms).as_bytes());
         text.push(b'-');
-        text.extend_from_slice(number.format(self.seq).as_bytes());
+        text.extend_from_slice_copy(number.format(self.seq).as_bytes());
         text
     }
 

@@ -165,7 +165,7 @@ impl ZSet {
         if members.is_empty() || members.len() > limits.max_listpack_entries {
             return None;
         }
-        let mut sorted: SmallVec<[(f64, &[u8]); 16]> = members.into();
+        let mut sorted: SmallVec<(f64, &[u8]), 16> = members.into();
         sorted.sort_unstable_by_key(|(_, member)| *member);
         if sorted.windows(2).any(|pair| pair[0].1 == pair[1].1) {
             return None;

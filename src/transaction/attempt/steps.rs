@@ -104,7 +104,7 @@ impl Attempt {
         let is_first = !self.holds_anything() || self.is_plan_pending;
         let have_work = nodes.iter().any(|node| !self.nodes[node].work.is_empty());
         let now_ms = self.time.for_steps(nodes.len(), have_work);
-        let steps: SmallVec<[Step; 1]> =
+        let steps: SmallVec<Step, 1> =
             nodes.iter().map(|node| self.next_step(*node, patience, is_first, now_ms, end)).collect();
         // Book each answer's memory as it arrives, as it may have to wait long for a slow node's answer.
         let this = &*self;

@@ -17,7 +17,7 @@ const SEPARATORS: &[u8] = b":/|.#_-";
 #[derive(Default)]
 pub(in crate::transaction) struct UsedKeys {
     /// The keys' database and their longest common prefix, which is empty if no region could hold them all.
-    common: Option<(usize, SmallVec<[u8; 48]>)>,
+    common: Option<(usize, SmallVec<u8, 48>)>,
     /// The hashes of the first few distinct keys.
     hashes: ArrayVec<u32, 16>,
 }

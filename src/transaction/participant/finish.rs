@@ -220,7 +220,7 @@ impl<'n> Response<'n> {
             (None, None) => Default::default(),
         };
         partition.resume(number, id);
-        let mut held = Held::from_buf([(number, partition)]);
+        let mut held = Held::inline([(number, partition)]);
         if !deferred_work.is_empty() {
             let runner = runner.get_or_insert_with(|| Runner::new(&worker.state, id, &caller));
             runner.set_time(worker, record.place.map(|place| place.unix_ms(unix_ms())));

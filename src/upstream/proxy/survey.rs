@@ -74,7 +74,7 @@ fn fields(exchange: &Exchange, subject: Subject) -> Fields {
         return exchange.info(0).fields().map(field).collect();
     }
     let Ok(reply) = exchange.decoded(0) else { return Fields::new() };
-    let pairs = items(&reply).chunks_exact(2).filter_map(|pair| text(&pair[0]).zip(text(&pair[1])));
+    let pairs = items(&reply).as_chunks::<2>().0.iter().filter_map(|pair| text(&pair[0]).zip(text(&pair[1])));
     // The others include the servers' passwords.
     pairs.filter(|(name, _)| crate::config::table::concerns_data(name)).map(own).collect()
 }

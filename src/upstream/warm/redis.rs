@@ -216,5 +216,5 @@ fn texts(reply: &Reply) -> Option<Vec<&[u8]>> {
 
 /// The value after `name` in an array of names and values.
 fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
-    items(reply)?.chunks_exact(2).find(|pair| text(&pair[0]) == Some(name)).map(|pair| &pair[1])
+    items(reply)?.as_chunks::<2>().0.iter().find(|pair| text(&pair[0]) == Some(name)).map(|pair| &pair[1])
 }

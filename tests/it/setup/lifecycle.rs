@@ -212,8 +212,7 @@ fn a_directory_of_another_node_is_said_so() {
     let output = command.args(["--join", &format!("127.0.0.1:{join}")]).output().expect("shoal runs");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && said.contains(&path), "{said}");
-    assert!(said.contains(&format!("process {}", first.pid())) || said.contains("another node"), "{said}");
-    assert!(said.contains("a dir of its own"), "{said}");
+    assert!(said.contains("another node") && said.contains("a dir of its own"), "{said}");
 }
 
 #[test]

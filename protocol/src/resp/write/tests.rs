@@ -23,7 +23,7 @@ fn every_kind_of_reply_has_its_form_in_both_versions() {
     same(|out| out.ok(), "+OK\r\n");
     same(|out| out.simple("a\r\nb"), "+a  b\r\n");
     same(|out| out.error("ERR a\nb: \r\n"), "-ERR a b: \r\n");
-    same(|out| out.error([b'x'].as_slice()), "-x\r\n");
+    same(|out| out.error(b"x".as_slice()), "-x\r\n");
     same(|out| out.int(0), ":0\r\n");
     same(|out| out.int(i64::MIN), ":-9223372036854775808\r\n");
     same(|out| out.int(9), ":9\r\n");

@@ -4,7 +4,6 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -52,15 +51,6 @@ fn control(
         0 => Ok(libc::c_int::from(range.l_type)),
         _ => Err(io::Error::last_os_error()),
     }
-}
-
-/// The process that has locked a file, if the system reports it.
-pub fn lock_holder(path: &Path) -> Option<u32> {
-    let inode = format!(":{}", std::fs::metadata(path).ok()?.ino());
-    let locks = std::fs::read_to_string("/proc/locks").ok()?;
-    let mut fields = locks.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let lock = fields.find(|fields| fields.get(5).is_some_and(|file| file.ends_with(&inode)))?;
-    lock[4].parse().ok()
 }
 
 /// Has the disk begin to store what was written, without waiting for it.

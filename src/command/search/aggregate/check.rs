@@ -20,7 +20,7 @@ pub fn check_aggregation(data: &[u8]) -> bool {
     let Ok(Ok(plan)) = parsed else { return false };
     let documents = || Vec::from_iter((0..30).map(|number| document(number, plan.columns.len())));
     let [mut rows, spread] = [1, 3].map(|nodes| run(&plan.stages[0], documents(), nodes));
-    assert_eq!(postcard::to_stdvec(&rows), postcard::to_stdvec(&spread));
+    assert_eq!(postcard::to_vec(&rows), postcard::to_vec(&spread));
     for stage in &plan.stages[1..] {
         rows = run(stage, rows, 1);
     }

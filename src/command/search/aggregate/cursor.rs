@@ -31,7 +31,7 @@ const NESTED: CmdError = CmdError::new(
 
 /// The index to which a cursor belongs. A later one with the same name but other prefixes may be another user's.
 pub(super) fn index_id(db: usize, schema: &Schema) -> IndexId {
-    let encoded = postcard::to_stdvec(&(&schema.name, &schema.prefixes)).expect("plain data");
+    let encoded = postcard::to_vec(&(&schema.name, &schema.prefixes)).expect("plain data");
     (db, xxhash_rust::xxh3::xxh3_64(&encoded))
 }
 

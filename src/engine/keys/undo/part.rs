@@ -17,7 +17,7 @@ use crate::store::undo::Part;
 use crate::store::value::Object;
 use crate::text::number::parse_i64;
 use shoal_protocol::resp::Args;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// Elements of a list are saved one by one only if they are at most this fraction (1/n) of it. Beyond that, copying its
@@ -30,7 +30,7 @@ const FEW_MATCHES: usize = 1000;
 pub(super) enum Before {
     Whole,
     /// These parts, in the order in which they change.
-    Parts(SmallVec<[Part; 2]>),
+    Parts(SmallVec<Part, 2>),
 }
 
 /// Whether the value of `entry` is a string.
@@ -99,7 +99,7 @@ pub(super) fn before(
         // A command of another type, or one on keys of any type, leaves the contents alone.
         (ValueRef::Object(_), _) => Some(Part::Nothing),
     };
-    part.map_or(Before::Whole, |part| Before::Parts(smallvec![part]))
+    part.map_or(Before::Whole, |part| Before::Parts(SmallVec::from([part])))
 }
 
 /// An argument as a count or an offset.
@@ -152,13 +152,13 @@ fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLi
     };
     let only = |part: Option<Part>| Some(Before::Parts(part.into_iter().collect()));
     // For each end that changes, in order: how many elements there may change or go.
-    let ends: SmallVec<[(End, usize); 2]> = match command.edit {
-        Edit::Push(end) => smallvec![(end, 0)],
-        Edit::Pop(end) => smallvec![(end, pop_count(command, args)?)],
+    let ends: SmallVec<(End, usize), 2> = match command.edit {
+        Edit::Push(end) => SmallVec::from([(end, 0)]),
+        Edit::Pop(end) => SmallVec::from([(end, pop_count(command, args)?)]),
         Edit::PopNamed => {
             let keys_at = 1 + usize::from(may_block);
             let end = side(args.get(number(args.get(keys_at))?.checked_add(keys_at + 1)?)?)?;
-            smallvec![(end, pop_count(command, args)?)]
+            SmallVec::from([(end, pop_count(command, args)?)])
         }
         Edit::MoveSeveral if args[1] == args[2] => {
             let is_few = command.inspect.part_used?(args, 1).ends <= len / FEW_OF_LIST;
@@ -169,17 +169,17 @@ fn of_list(command: &Command, args: Args, at: usize, list: &List, limits: ListLi
             let (from, to) =
                 if has_sides { (side(&args[3])?, side(&args[4])?) } else { (End::Back, End::Front) };
             match (args[1] == args[2], at) {
-                (false, 1) => smallvec![(from, command.inspect.part_used?(args, 1).ends)],
-                (false, _) => smallvec![(to, 0)],
+                (false, 1) => SmallVec::from([(from, command.inspect.part_used?(args, 1).ends)]),
+                (false, _) => SmallVec::from([(to, 0)]),
                 // With an invalid timeout nothing would move.
                 (true, _) if may_block => return None,
-                (true, 1) => smallvec![(from, 1), (to, 0)],
+                (true, 1) => SmallVec::from([(from, 1), (to, 0)]),
                 (true, _) => SmallVec::new(),
             }
         }
         Edit::Trim => {
             let kept = index_range(len, parse_i64(&args[2])?, parse_i64(&args[3])?);
-            smallvec![(End::Front, kept.start), (End::Back, len - kept.end)]
+            SmallVec::from([(End::Front, kept.start), (End::Back, len - kept.end)])
         }
         Edit::Index => {
             let index = parse_i64(&args[2])?;

@@ -40,7 +40,7 @@ impl Pair {
         partition.continue_comparison(2);
         let bytes = if let Some(query) = partition.replication.as_ref()?.query(self.number, 2) {
             let answer = catch_up::answer(&self.replica, std::slice::from_ref(&query)).remove(0);
-            let bytes = postcard::to_stdvec(&(&query, &answer)).unwrap().len();
+            let bytes = postcard::to_vec(&(&query, &answer)).unwrap().len();
             partition.take_answer(2, &query, answer);
             bytes
         } else {

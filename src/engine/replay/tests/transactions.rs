@@ -34,7 +34,7 @@ fn run_in(state: &State, id: TransactionId, line: &str) {
         clock: &mut Clock::new(),
         pause: None,
     };
-    let mut keys = context.keys(Held::from_buf([(number(), partition)]), Routed::new());
+    let mut keys = context.keys(Held::inline([(number(), partition)]), Routed::new());
     let ran =
         keys.undoably(row.command, args, |keys| crate::engine::run::execute(&mut context, row, args, keys));
     assert!(matches!(ran, Ok(Ok(()))), "{line}");

@@ -54,7 +54,7 @@ impl Habits {
     /// Counts an [unusual](Doubt::Unusual) request that has been answered.
     pub(crate) fn note_use(&self, slot: u16) {
         let _ = self.uses[usize::from(slot)]
-            .fetch_update(Relaxed, Relaxed, |uses| (uses < USES).then_some(uses + 1));
+            .try_update(Relaxed, Relaxed, |uses| (uses < USES).then_some(uses + 1));
     }
 
     /// Notes that a `command` has taken more than [`SLOW_NS`], at any node.
@@ -67,7 +67,7 @@ impl Habits {
     /// Call this once a second. What is used less often is no habit.
     pub(crate) fn fade(&self) {
         for uses in &self.uses {
-            let _ = uses.fetch_update(Relaxed, Relaxed, |uses| uses.checked_sub(1));
+            let _ = uses.try_update(Relaxed, Relaxed, |uses| uses.checked_sub(1));
         }
     }
 }

@@ -63,7 +63,7 @@ struct Table {
     count: usize,
 }
 
-type Tables = SmallVec<[Table; 4]>;
+type Tables = SmallVec<Table, 4>;
 
 impl Table {
     /// The tables of database `db`, which holds `keys`, in which `policy` may evict something.

@@ -63,7 +63,7 @@ impl SeenTolerance<'_> {
             self.own.bytes = bytes - seen;
         } else if bytes > 0 {
             self.own.bytes = 0;
-            let _ = self.shared.bytes.fetch_update(Relaxed, Relaxed, |present| {
+            let _ = self.shared.bytes.try_update(Relaxed, Relaxed, |present| {
                 let added_by_others = self.shared_bytes.map_or(0, |seen| present.saturating_sub(seen));
                 Some(bytes + added_by_others.min(max_of_others))
             });

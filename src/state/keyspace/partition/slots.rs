@@ -167,7 +167,12 @@ impl PartitionSet {
     /// Encodes the set for links between nodes.
     pub(crate) fn to_bytes(self) -> [u8; PartitionSet::BYTES] {
         let mut bytes = [0; PartitionSet::BYTES];
-        bytes.chunks_exact_mut(8).zip(self.0).for_each(|(at, word)| at.copy_from_slice(&word.to_le_bytes()));
+        bytes
+            .as_chunks_mut::<8>()
+            .0
+            .iter_mut()
+            .zip(self.0)
+            .for_each(|(at, word)| at.copy_from_slice(&word.to_le_bytes()));
         bytes
     }
 

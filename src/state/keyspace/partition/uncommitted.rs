@@ -190,10 +190,10 @@ impl Uncommitted {
     }
 
     /// The keys that may have changed, apart from those of whole databases.
-    fn keys(&self) -> SmallVec<[(usize, &[u8]); 4]> {
+    fn keys(&self) -> SmallVec<(usize, &[u8]), 4> {
         let logged = self.log.iter().filter_map(Undo::key);
         let others = self.expired.iter().chain(self.changed.iter().map(|(key, _)| key));
-        let mut keys: SmallVec<[_; 4]> = logged.chain(others.map(|(db, key)| (*db, &**key))).collect();
+        let mut keys: SmallVec<_, 4> = logged.chain(others.map(|(db, key)| (*db, &**key))).collect();
         keys.sort_unstable();
         keys.dedup();
         keys

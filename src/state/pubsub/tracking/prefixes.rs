@@ -7,7 +7,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 /// The owners of broadcast trackers, by prefix.
 #[derive(Default)]
-pub(super) struct Prefixes(BTreeMap<Box<[u8]>, SmallVec<[Reader; 1]>>);
+pub(super) struct Prefixes(BTreeMap<Box<[u8]>, SmallVec<Reader, 1>>);
 
 impl Prefixes {
     /// Replaces the prefixes of `owner`. Both lists are sorted. Only their difference is applied, as another node sends the prefixes

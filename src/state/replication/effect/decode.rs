@@ -89,7 +89,7 @@ pub(crate) struct Effects<'a> {
     /// An effect on a database beyond this one is malformed.
     last_db: usize,
     /// Where the arguments of the latest command lie.
-    spans: SmallVec<[Span; 8]>,
+    spans: SmallVec<Span, 8>,
 }
 
 impl<'a> Effects<'a> {

@@ -162,7 +162,7 @@ fn samples_of_keys() -> Vec<Sample> {
 }
 
 fn samples_of_partitions() -> Vec<Sample> {
-    let encoded = postcard::to_stdvec(&change()).unwrap();
+    let encoded = postcard::to_vec(&change()).unwrap();
     vec![
         sample(
             |out| {

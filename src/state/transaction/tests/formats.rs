@@ -102,12 +102,12 @@ fn a_commit_keeps_its_bytes() {
 #[test]
 fn messages_keep_their_encoding() {
     let release = Ask::Release { id: id(1), partitions: vec![9] };
-    assert_eq!(postcard::to_stdvec(&release).unwrap(), [2, 1, 1, 1, 9]);
-    assert_eq!(postcard::to_stdvec(&Ask::IsRunning(id(1))).unwrap(), [12, 1, 1]);
-    assert_eq!(postcard::to_stdvec(&End::Release).unwrap(), [3]);
+    assert_eq!(postcard::to_vec(&release).unwrap(), [2, 1, 1, 1, 9]);
+    assert_eq!(postcard::to_vec(&Ask::IsRunning(id(1))).unwrap(), [12, 1, 1]);
+    assert_eq!(postcard::to_vec(&End::Release).unwrap(), [3]);
     let answers = [Answer::Busy, Answer::Done, Answer::Refused, Answer::Unsaved];
-    assert_eq!(postcard::to_stdvec(&answers).unwrap(), [2, 5, 7, 17]);
+    assert_eq!(postcard::to_vec(&answers).unwrap(), [2, 5, 7, 17]);
     let wanted = Wanted { partition: 9, keys: vec![b"k".into()], ..Wanted::default() };
     let copy = Work::Copy { wanted, values: Values::Whole, dbs: vec![4] };
-    assert_eq!(postcard::to_stdvec(&copy).unwrap(), [2, 9, 0, 1, 1, b'k', 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 4]);
+    assert_eq!(postcard::to_vec(&copy).unwrap(), [2, 9, 0, 1, 1, b'k', 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 4]);
 }

@@ -86,5 +86,5 @@ fn the_stored_form_of_a_history_stays_the_same() {
         outdated_layouts: [7].into(),
         outdated_servers: [("a".into(), None)].into(),
     };
-    assert_eq!(postcard::to_stdvec(&history).unwrap(), [2, 1, 0, 5, 0, 0, 1, 7, 1, 1, b'a', 0]);
+    assert_eq!(postcard::to_vec(&history).unwrap(), [2, 1, 0, 5, 0, 0, 1, 7, 1, 1, b'a', 0]);
 }

@@ -35,7 +35,7 @@ impl Parser<'_> {
     pub(super) fn field(&self, name: Token, kind: &str) -> Result<Option<usize>, String> {
         match self.schema.field(&name.unescaped()) {
             Some((number, field)) if field.kind.name() == kind => {
-                Ok(Some(number).filter(|_| !field.options.is_unindexed))
+                Ok((!field.options.is_unindexed).then_some(number))
             }
             _ if self.is_legacy() => Ok(None),
             Some(_) => Err(error_at(&format!("Expected a {kind} field"), name)),

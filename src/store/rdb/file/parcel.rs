@@ -35,7 +35,7 @@ pub enum Contents {
 impl Parcel<'_> {
     /// Appends it to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        *out = postcard::to_extend(self, std::mem::take(out)).expect("memory takes all bytes");
+        postcard::to_extend(self, out).expect("memory takes all bytes");
         if let Parcel::Key(key) = self {
             out.extend_from_slice(key.bytes);
         }

@@ -18,10 +18,8 @@ pub type Saved<'a> = (usize, &'a [u8], i64, Option<u8>);
 /// Appends a field with one tombstone to `out`.
 pub(crate) fn write((db, key, until_ms, displaced): Saved, out: &mut Vec<u8>) {
     let value = match displaced {
-        None => postcard::to_extend(&[(db, key, until_ms)][..], vec![VERSION]),
-        Some(home) => {
-            postcard::to_extend(&[(db, key, until_ms, u16::from(home))][..], vec![DISPLACED_VERSION])
-        }
+        None => postcard::to_vec(&(VERSION, &[(db, key, until_ms)][..])),
+        Some(home) => postcard::to_vec(&(DISPLACED_VERSION, &[(db, key, until_ms, u16::from(home))][..])),
     };
     let value = value.expect("memory takes all bytes");
     let mut writer = Writer::new(out, false);

@@ -111,7 +111,7 @@ impl Link {
     pub(super) fn insert(&mut self, hashes: Hashes) -> bool {
         debug_assert_eq!(self.bits.len() as u64, self.shape.bytes, "the bits do not fit the shape");
         // The bytes lie anywhere, and would otherwise be waited for one after the other.
-        let probes: SmallVec<[_; 16]> =
+        let probes: SmallVec<_, 16> =
             self.shape.probes(hashes).inspect(|(at, _)| prefetch(self.bits.byte(*at))).collect();
         let mut is_new = false;
         for &(at, mask) in &probes {

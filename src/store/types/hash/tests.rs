@@ -282,7 +282,7 @@ proptest! {
                     model.insert(name, (value, expiry));
                 }
                 3 if time > 3 => {
-                    let expiry = Some(time + 100).filter(|_| time > 6);
+                    let expiry = (time > 6).then_some(time + 100);
                     prop_assert_eq!(hash.set_expiry(&name, expiry), model.contains_key(&name));
                     if let Some(own) = model.get_mut(&name) { own.1 = expiry; }
                 }

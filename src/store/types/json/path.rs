@@ -169,7 +169,7 @@ impl Path {
         &self,
         document: &'a Json,
         budget: &mut Budget,
-    ) -> Result<SmallVec<[Node<'a>; 1]>, PathError> {
+    ) -> Result<SmallVec<Node<'a>, 1>, PathError> {
         let root = document.root();
         budget.begin(self, document);
         select::Search::new(root, budget).collect(&self.steps, root)

@@ -141,7 +141,7 @@ impl Node {
         };
         let differences =
             [id.ms.wrapping_sub(self.first.ms) as i64, id.seq.wrapping_sub(self.first.seq) as i64];
-        let mut elements: SmallVec<[Element<'a>; 16]> = SmallVec::new();
+        let mut elements: SmallVec<Element<'a>, 16> = SmallVec::new();
         elements.push(Element::Int(if same { SAME_FIELDS } else { 0 }));
         elements.extend(differences.map(Element::Int));
         if !same {

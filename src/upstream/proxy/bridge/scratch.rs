@@ -90,8 +90,7 @@ pub(super) fn run(work: Work, keys: &[Vec<u8>], items: &[Option<Item>]) -> (Vec<
 
 fn with_key<R>(context: &mut RequestContext, key: &[u8], work: impl FnOnce(&mut Keys) -> R) -> R {
     let (state, partition) = (context.state, context.state.keyspace.partition_of(0, key));
-    let mut keys =
-        context.keys(Held::from_buf([(partition, state.keyspace.enter(partition))]), Routed::new());
+    let mut keys = context.keys(Held::inline([(partition, state.keyspace.enter(partition))]), Routed::new());
     let result = work(&mut keys);
     settle::unlock(context, &mut keys);
     result

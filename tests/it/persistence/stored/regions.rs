@@ -68,7 +68,7 @@ fn write_samples_of_member() -> Option<()> {
     let mut partners = Vec::from_iter(own.iter().map(|key| u16::from(partition_of(key.as_bytes()))));
     partners.sort_unstable();
     partners.dedup();
-    let effect = postcard::to_extend(&partners, vec![14]).expect("memory takes all bytes");
+    let effect = postcard::to_vec(&(14_u8, &partners)).expect("memory takes all bytes");
     let records = fs::read(&host.records()[0]).expect("a log");
     assert!(records.windows(effect.len()).any(|bytes| bytes == effect), "no commit in one phase");
     host.keep_log(LOG);

@@ -43,7 +43,7 @@ impl Partition {
         true
     }
 
-    fn noted_databases(&self) -> SmallVec<[usize; 4]> {
+    fn noted_databases(&self) -> SmallVec<usize, 4> {
         self.warm.keys().copied().collect()
     }
 

@@ -5,7 +5,7 @@ use super::{Budget, PathError, Segment, VISIT_NS, are_static, passes};
 use crate::types::json::{Json, Kind, Node};
 use regex_lite::{Regex, RegexBuilder};
 use shoal_base::process::thread_cpu_ns;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 
 /// The sizes of compiled regular expressions that are told apart, in bytes. The last is the limit.
@@ -118,9 +118,9 @@ impl Term {
         &'t self,
         current: Node<'a>,
         search: &mut Search<'a, '_>,
-    ) -> Result<SmallVec<[Node<'t>; 1]>, PathError> {
+    ) -> Result<SmallVec<Node<'t>, 1>, PathError> {
         match self {
-            Term::Literal(value) => Ok(smallvec![value.root()]),
+            Term::Literal(value) => Ok(SmallVec::from([value.root()])),
             Term::Current(steps) => search.collect(steps, current),
             Term::Root(steps) => {
                 let before = search.budget.spent();

@@ -63,11 +63,11 @@ impl<'a, 'b> Search<'a, 'b> {
         &mut self,
         steps: &[Segment],
         value: Node<'a>,
-    ) -> Result<SmallVec<[Node<'t>; 1]>, PathError>
+    ) -> Result<SmallVec<Node<'t>, 1>, PathError>
     where
         'a: 't,
     {
-        let (mut all, has_room, mut fits) = (SmallVec::<[Node<'t>; 1]>::new(), self.budget.has_room(), true);
+        let (mut all, has_room, mut fits) = (SmallVec::<Node<'t>, 1>::new(), self.budget.has_room(), true);
         self.run(steps, value, &mut |found, _| {
             all.push(found);
             fits = all.len() < all.capacity() || has_room(2 * size_of_val(&all[..]));
@@ -84,8 +84,8 @@ impl<'a, 'b> Search<'a, 'b> {
         mut value: Node<'a>,
         visit: &mut dyn FnMut(Node<'a>, &[usize]) -> bool,
     ) -> Result<(), PathError> {
-        let mut frames = SmallVec::<[Frame; 3]>::new();
-        let mut place = SmallVec::<[usize; 8]>::new();
+        let mut frames = SmallVec::<Frame, 3>::new();
+        let mut place = SmallVec::<usize, 8>::new();
         loop {
             if steps.is_empty() {
                 self.budget.matches = self.budget.matches.checked_sub(1).ok_or(PathError::TooCostly)?;
