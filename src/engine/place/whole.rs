@@ -136,11 +136,12 @@ pub(super) fn await_whole(
         drop(first);
         return Some(wait_or_refuse(context, held, ticket));
     }
-    await_transactions(context, if writes { Mode::Write } else { Mode::Read }, held)
+    let reading = if command.flags.has(flag::ATOMIC) { Mode::OrderedRead } else { Mode::Read };
+    await_transactions(context, if writes { Mode::Write } else { reading }, held)
 }
 
 /// Has a request wait that uses all partitions which it covers in this `mode`; `None` if it need not. A write waits for all
-/// distributed transactions, as they may be about to change keys. A read waits only for those with unfinished changes.
+/// distributed transactions, as they may be about to change keys. A read waits only for those with [unfinished changes](Partition::is_in_use).
 pub(crate) fn await_transactions(context: &mut RequestContext, mode: Mode, held: &Held<'_>) -> Option<Flow> {
     let (state, cover) = (context.state, context.client.cover());
     let of = |partition: &Partition| partition.await_free(if partition.is_led() { mode } else { Mode::Read });

@@ -168,6 +168,11 @@ impl Claim {
         self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
     }
 
+    /// Whether it is an ordered transaction that has yet to change keys here.
+    pub(crate) fn writes_in_turn(&self) -> bool {
+        self.holds() && self.locks.iter().any(|(_, mode)| mode == Mode::Ordered)
+    }
+
     /// Whether the client may already have its reply, although this partition has not committed. That cannot be so for
     /// a share of an ordered transaction, as the reply needs its results.
     pub(crate) fn may_be_answered(&self) -> bool {

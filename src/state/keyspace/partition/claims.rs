@@ -66,8 +66,11 @@ impl Partition {
     }
 
     /// Whether somebody who uses all its keys in this `mode` has to wait for a transaction or a script.
+    /// With [`Mode::OrderedRead`], a read also waits for ordered transactions, which may have run in other partitions.
     pub(crate) fn is_in_use(&self, mode: Mode) -> bool {
-        self.is_changing() || (mode == Mode::Write && self.is_reserved())
+        self.is_changing()
+            || (mode == Mode::Write && self.is_reserved())
+            || (mode == Mode::OrderedRead && self.claims().iter().any(Claim::writes_in_turn))
     }
 
     /// A ticket if it [is in use](Partition::is_in_use).
@@ -76,6 +79,7 @@ impl Partition {
             claim.is_dirty()
                 || (self.is_led() && claim.may_be_answered())
                 || (mode == Mode::Write && claim.holds())
+                || (mode == Mode::OrderedRead && claim.writes_in_turn())
         };
         let queue = || self.claims().iter().find(is_cause).map_or(&self.unsettled, |claim| &claim.waiting);
         self.is_in_use(mode).then(|| queue().ticket())
