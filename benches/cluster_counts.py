@@ -27,13 +27,15 @@ CONNECTIONS = 50
 VALUE = "x" * 100
 KEYS = [f"key:{number:012}" for number in range(4000)]
 FOUND_BYTES = len(f"${len(VALUE)}\r\n{VALUE}\r\n")
+CALL = r"::\{\{closure\}\}(?:'\d+)?\ncalls=.*\n\S+ (\d+)"
 # A call of a periodic task, with all its instructions. Under callgrind, these tasks take as many as the requests.
 PERIODIC = re.compile(
     r"^cfn=shoal::(?:(?:worker::tick|worker::defrag|broadcast::\w+|persistence::jobs)::run|\S+::overdue::keep"
-    r"|replication::read_leases::keep::\{\{closure\}\}|server::\w+::take_part)::\{\{closure\}\}(?:'\d+)?"
-    r"\ncalls=.*\n\S+ (\d+)",
+    r"|replication::read_leases::keep::\{\{closure\}\})" + CALL,
     re.MULTILINE,
 )
+# The task that renews a read lease also does a participant's part of a transaction, which must count.
+TAKING_PART = re.compile(r"^cfn=shoal::server::\w+::take_part" + CALL, re.MULTILINE)
 draw = random.Random(1)
 
 
@@ -44,6 +46,7 @@ class Row(NamedTuple):
     depth: int = 1
     rounds: int = 300
     is_spread: bool = False
+    is_transaction: bool = False
 
 
 def get() -> bytes:
@@ -63,6 +66,14 @@ def multi(count: int) -> bytes:
     return resp("MULTI") + b"".join(resp("SET", key, "0") for key in rare_keys(count)) + resp("EXEC")
 
 
+def put_several(count: int) -> bytes:
+    return resp("MSET", *(word for key in rare_keys(count) for word in (key, "0")))
+
+
+def put_each(count: int) -> bytes:
+    return b"".join(resp("SET", key, "0") for key in rare_keys(count))
+
+
 def counting(count: int) -> bytes:
     script = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 1"
     return resp("EVAL", script, str(count), *rare_keys(count))
@@ -80,9 +91,17 @@ ROWS = [
         4,
         rounds=100,
     ),
-    Row("MULTI of ten SETs", lambda: multi(10), 10 + 10 * len("+QUEUED\r\n+OK\r\n"), rounds=20),
-    Row("a script on two keys", lambda: counting(2), 4, rounds=40),
-    Row("a script on 84 keys", lambda: counting(84), 4, rounds=3),
+    Row("ten SETs in a pipeline", lambda: put_each(10), 50, rounds=20),
+    Row("MSET of ten keys", lambda: put_several(10), 5, rounds=20, is_transaction=True),
+    Row(
+        "MULTI of ten SETs",
+        lambda: multi(10),
+        10 + 10 * len("+QUEUED\r\n+OK\r\n"),
+        rounds=20,
+        is_transaction=True,
+    ),
+    Row("a script on two keys", lambda: counting(2), 4, rounds=40, is_transaction=True),
+    Row("a script on 84 keys", lambda: counting(84), 4, rounds=3, is_transaction=True),
     Row("GET, clients on all nodes", get, FOUND_BYTES, is_spread=True),
     Row("SET, clients on all nodes", put, 5, is_spread=True),
 ]
@@ -141,8 +160,8 @@ class Cluster:
         pids = [str(node.process.pid) for node in self.nodes]
         subprocess.run(["callgrind_control", order, *pids], check=True, capture_output=True)
 
-    def instructions(self) -> int:
-        """Those of the workers so far."""
+    def instructions(self, row: Row) -> int:
+        """Those of the workers so far. The latest ones are counted as for this `row`."""
         self.control("--dump")
         for file in [file for node in self.nodes for file in node.dir.glob("counts.*-*")]:
             text = file.read_text()
@@ -150,18 +169,20 @@ class Cluster:
             if "shoal::worker::tick::" in text:
                 self.counted += int(re.findall(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)[-1])
                 self.counted -= sum(map(int, PERIODIC.findall(text)))
+                if not row.is_transaction:
+                    self.counted -= sum(map(int, TAKING_PART.findall(text)))
         return self.counted
 
-    def messages(self) -> int:
+    def messages(self, _: Row) -> int:
         ports = " or ".join(f"sport = :{port} or dport = :{port}" for port in self.link_ports)
         sockets = subprocess.check_output(["ss", "-tinH", ports], text=True)
         return sum(map(int, re.findall(r"data_segs_out:(\d+)", sockets)))
 
-    def per_request(self, row: Row, count: Callable[[], int]) -> float:
+    def per_request(self, row: Row, count: Callable[[Row], int]) -> float:
         def during(work: Callable[[], int]) -> tuple[int, int, float]:
-            before, began = count(), time.monotonic()
+            before, began = count(row), time.monotonic()
             requests = work()
-            return count() - before, requests, time.monotonic() - began
+            return count(row) - before, requests, time.monotonic() - began
 
         asked = self.nodes if row.is_spread else self.nodes[:1]
         clients = [Client(asked[at % len(asked)].port) for at in range(CONNECTIONS)]
