@@ -7,6 +7,7 @@
 
 use super::{Abort, Attempt, Member, Slot, Way};
 use crate::cluster::metadata::NodeId;
+use crate::engine::keys::Routed;
 use crate::engine::replay::Replayer;
 use crate::engine::table::command::{Command, Group};
 use crate::engine::table::facts::Fact;
@@ -145,12 +146,12 @@ impl Attempt {
         runner.stepped.now_ms = self.time.fix();
         let changes = worker.stats().changes.get();
         for work in member.work.drain(..) {
-            let partitions = Runner::partitions_of(&worker.state, &work, member.partitions);
+            let (partitions, _) = Runner::locate(&worker.state, &work, member.partitions);
             let mut held: Held =
                 partitions.iter().filter_map(|number| Some((number, scratch.enter_one(number)?))).collect();
             // A script consumes each reply before the next, so replies do not add up against the memory limit.
             runner.forget_replies();
-            if runner.work(&worker, &mut held, work).is_err() || runner.stepped.has_failed {
+            if runner.work(&worker, &mut held, work, Routed::new()).is_err() || runner.stepped.has_failed {
                 return Err(Abort::Unforeseen);
             }
         }

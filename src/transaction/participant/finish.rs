@@ -5,6 +5,7 @@
 
 use super::work::Runner;
 use super::{Response, enter, leads, serves};
+use crate::engine::keys::Routed;
 use crate::engine::replay::Replayer;
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
@@ -225,7 +226,7 @@ impl<'n> Response<'n> {
             let runner = runner.get_or_insert_with(|| Runner::new(&worker.state, id, &caller));
             runner.set_time(worker, record.place.map(|place| place.unix_ms(unix_ms())));
             for work in deferred_work {
-                if let Err(answer) = runner.work(worker, &mut held, work) {
+                if let Err(answer) = runner.work(worker, &mut held, work, Routed::new()) {
                     tracing::error!("a part of a committed transaction cannot run: {answer:?}");
                 }
             }

@@ -191,7 +191,8 @@ async fn lock_and_work(
             deferred.entry(number).or_default().push(call);
             continue;
         }
-        let mut held = enter(net, Runner::partitions_of(state, &work, step.held)).await;
+        let (partitions, routed) = Runner::locate(state, &work, step.held);
+        let mut held = enter(net, partitions).await;
         let is_open = held.iter().all(|(_, partition)| partition.is_open_to(step.id));
         if !is_open || regions != state.keyspace.regions_version() {
             return Err(Answer::Refused);
@@ -204,7 +205,7 @@ async fn lock_and_work(
         for (number, partition) in &mut held {
             partition.resume(*number, step.id);
         }
-        let done = runner.work(worker, &mut held, work);
+        let done = runner.work(worker, &mut held, work, routed);
         for (_, partition) in &mut held {
             partition.suspend();
         }

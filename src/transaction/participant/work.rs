@@ -8,7 +8,7 @@ use crate::engine::keys::tracking::Tracked;
 use crate::engine::place::pops;
 use crate::engine::replay::Replayer;
 use crate::engine::run::blocking::behind;
-use crate::engine::table::needs::reach;
+use crate::engine::table::needs::{Needs, is_keyless, needs, reach};
 use crate::engine::table::uses::uses;
 use crate::engine::{encoding, run, table};
 use crate::memory;
@@ -85,35 +85,15 @@ impl Runner {
         memory::is_taken_by_others(self.replies.bytes() + changed_bytes)
     }
 
-    /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones.
-    pub(in crate::transaction) fn partitions_of(
+    /// The partitions that `work` needs, on a node where its transaction has locks in the `locked` ones. Also returns where
+    /// the keys of its command lie, for a caller that holds just those partitions.
+    pub(in crate::transaction) fn locate(
         state: &State,
         work: &Work,
         locked: PartitionSet,
-    ) -> PartitionSet {
-        match work {
-            Work::Call(call) => {
-                let keyspace = &state.keyspace;
-                let args = call.args.as_args();
-                let Ok(row) = table::find(args) else { return PartitionSet::default() };
-                if call.db >= keyspace.max_databases() {
-                    return PartitionSet::default();
-                }
-                let sharding = keyspace.sharding();
-                // Invalid arguments may name no key. The command then has no lock, even in the home of its database.
-                if sharding.home(call.db).is_some()
-                    && uses(state, &sharding, call.db, row.command, args).is_empty()
-                {
-                    return PartitionSet::default();
-                }
-                let reached = reach(&sharding, call.db, keyspace.databases(), row.command, args);
-                if !table::is_whole(row.command) {
-                    return reached;
-                }
-                // Each node runs a command on the whole keyspace for its own partitions.
-                let elsewhere = reached.without(&locked);
-                reached.without(&elsewhere)
-            }
+    ) -> (PartitionSet, Routed) {
+        let partitions = match work {
+            Work::Call(call) => return locate_call(state, call, locked).unwrap_or_default(),
             Work::Under { .. } | Work::Combined | Work::Divisible | Work::RequireUnawaited { .. } => {
                 PartitionSet::default()
             }
@@ -124,15 +104,18 @@ impl Runner {
             | Work::Filing(partition)
             | Work::Leaving { partition, .. }
             | Work::Copy { wanted: Wanted { partition, .. }, .. } => PartitionSet::from_iter([*partition]),
-        }
+        };
+        (partitions, Routed::new())
     }
 
-    /// Does a piece of `work` on its partitions, which are `held` and undoable. An error is the answer to its step.
+    /// Does a piece of `work` on its partitions, which are `held` and undoable. `routed` is empty, or what
+    /// [`Runner::locate`] has returned. An error is the answer to its step.
     pub(in crate::transaction) fn work<'h>(
         &mut self,
         worker: &'h Worker,
         held: &mut Held<'h>,
         work: Work,
+        routed: Routed,
     ) -> Result<(), Answer> {
         let state = &*worker.state;
         // The transaction may come from an importer that has been replaced since it began.
@@ -143,8 +126,8 @@ impl Runner {
             return Err(Answer::Refused);
         }
         let output = match work {
-            Work::Call(call) => self.call(worker, held, &call, false),
-            Work::Defer(_, call) => self.call(worker, held, &call, true),
+            Work::Call(call) => self.call(worker, held, &call, routed, false),
+            Work::Defer(_, call) => self.call(worker, held, &call, routed, true),
             Work::Check(number, watched) => {
                 Ok(Some(Output::Unchanged(self.check(number, &mut held[0].1, &watched))))
             }
@@ -184,6 +167,7 @@ impl Runner {
         worker: &'h Worker,
         held: &mut Held<'h>,
         call: &Call,
+        routed: Routed,
         is_committed: bool,
     ) -> Result<Option<Output>, Answer> {
         let state = &*worker.state;
@@ -200,7 +184,7 @@ impl Runner {
         let misses = stats.misses.get();
         let mut was_refused = false;
         let (result, nanos) = worker.with_site_in_batch(&mut self.client, &mut self.out, |context| {
-            let mut keys = context.keys(std::mem::take(held), Routed::new());
+            let mut keys = context.keys(std::mem::take(held), routed);
             keys.set_time(self.stepped.now_ms);
             if is_committed {
                 keys.pin();
@@ -359,6 +343,36 @@ impl Runner {
         held.push((number, partition));
         serve_at_release(state, held, ready);
         Ok(())
+    }
+}
+
+/// [`Runner::locate`] for a command; `None` if it needs no partition.
+fn locate_call(state: &State, call: &Call, locked: PartitionSet) -> Option<(PartitionSet, Routed)> {
+    let keyspace = &state.keyspace;
+    let args = call.args.as_args();
+    let command = table::find(args).ok()?.command;
+    if call.db >= keyspace.max_databases() || is_keyless(command) {
+        return None;
+    }
+    let sharding = keyspace.sharding();
+    // Invalid arguments may name no key. The command then has no lock, even in the home of its database.
+    if sharding.home(call.db).is_some() && uses(state, &sharding, call.db, command, args).is_empty() {
+        return None;
+    }
+    if table::is_whole(command) {
+        // Each node runs a command on the whole keyspace for its own partitions.
+        let reached = reach(&sharding, call.db, keyspace.databases(), command, args);
+        let elsewhere = reached.without(&locked);
+        return Some((reached.without(&elsewhere), Routed::new()));
+    }
+    match needs(&sharding, call.db, command, args, None) {
+        Needs::Nothing => None,
+        Needs::All => Some((PartitionSet::ALL, Routed::new())),
+        Needs::Keys(mut routed) => {
+            let partitions: PartitionSet = routed.iter().map(|key| key.partition).collect();
+            routed.iter_mut().for_each(|key| key.held_at = partitions.rank(key.partition));
+            Some((partitions, routed))
+        }
     }
 }
 
