@@ -273,7 +273,7 @@ pub(super) fn as_distributed(part: &Part) -> Option<Distributed> {
     let queue = queue?;
     Some(match &*queue {
         [(row, args)] if part.form != Form::Transaction => Distributed::single(row, args.as_args()),
-        queue => Distributed::transaction(queue, Watching::default()),
+        _ => Distributed::transaction(queue, Watching::default()),
     })
 }
 

@@ -74,14 +74,8 @@ impl Distributed {
     }
 
     /// The queued commands of a transaction.
-    pub(crate) fn transaction(queue: &[(&'static Row, OwnedArgs)], watching: Watching) -> Distributed {
-        Distributed {
-            kind: RequestKind::Transaction,
-            requests: queue.to_vec(),
-            watching,
-            shown: 0,
-            has_waited: false,
-        }
+    pub(crate) fn transaction(queue: Vec<(&'static Row, OwnedArgs)>, watching: Watching) -> Distributed {
+        Distributed { kind: RequestKind::Transaction, requests: queue, watching, shown: 0, has_waited: false }
     }
 
     /// Whether a command may change several keys at once, so that replicas must get all of its changes or

@@ -26,10 +26,10 @@ use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
-/// Forwards a transaction, or runs it across nodes, if it must not run here as it is.
+/// Forwards a transaction, or runs it across nodes, if it must not run here as it is. A distributed one takes the queue along.
 pub(crate) fn forward_transaction(
     context: &mut RequestContext,
-    multi: &Multi,
+    multi: &mut Multi,
     held: &Held<'_>,
 ) -> Option<Flow> {
     if !context.state.cluster.is_on() {
@@ -56,7 +56,10 @@ pub(crate) fn forward_transaction(
         When::Now => None,
         When::InWave(wave) => Some(wave),
         When::Distributed => {
-            push_distributed(context, Distributed::transaction(&multi.queue, Default::default()));
+            push_distributed(
+                context,
+                Distributed::transaction(std::mem::take(&mut multi.queue), Default::default()),
+            );
             return Some(Flow::Next);
         }
         When::Afterwards => return Some(Flow::Contended),
@@ -96,7 +99,7 @@ pub(crate) fn forward_transaction(
         Way::Forwarded => send(context, multi, held, wave),
         Way::Distributed => {
             let watching = std::mem::take(&mut context.client.watching);
-            push_distributed(context, Distributed::transaction(&multi.queue, watching));
+            push_distributed(context, Distributed::transaction(std::mem::take(&mut multi.queue), watching));
         }
         Way::Later => {
             return Some(if shape.is_deferred { Flow::Contended } else { locked::await_refiling(held) });
@@ -177,7 +180,7 @@ fn must_distribute(context: &RequestContext, multi: &Multi) -> bool {
 }
 
 /// Lets a transaction on this node's keys run, unless distributed transactions or blocked clients come first.
-fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> Option<Flow> {
+fn past_locks(context: &mut RequestContext, multi: &mut Multi, held: &Held<'_>) -> Option<Flow> {
     let state = context.state;
     let passage = if may_meet_readers(context, multi) && leased::sees_uncommitted(state, held) {
         Passage::Distribute
@@ -210,7 +213,7 @@ fn past_locks(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> O
             } else {
                 std::mem::take(&mut context.client.watching)
             };
-            distribute(context, Distributed::transaction(&multi.queue, watching));
+            distribute(context, Distributed::transaction(std::mem::take(&mut multi.queue), watching));
             Some(Flow::Next)
         }
     }

@@ -99,8 +99,8 @@ impl Stages for Exec {
     }
 
     fn place(&self, context: &mut RequestContext, _: &'static Row, _: Args, held: &Held<'_>) -> Option<Flow> {
-        let multi = context.client.multi.take().expect("EXEC follows MULTI");
-        let flow = place::forward_transaction(context, &multi, held);
+        let mut multi = context.client.multi.take().expect("EXEC follows MULTI");
+        let flow = place::forward_transaction(context, &mut multi, held);
         context.client.multi = Some(multi);
         flow
     }
@@ -178,7 +178,7 @@ impl Exec {
                 context.client.watching = watching;
                 return Err(Flow::Contended);
             }
-            place::strayed(context, Distributed::transaction(queue, watching));
+            place::strayed(context, Distributed::transaction(queue.to_vec(), watching));
             return Err(Flow::Next);
         }
         if keys.has_messages() {

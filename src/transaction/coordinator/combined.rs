@@ -29,7 +29,7 @@ const BUDGET_NS: u64 = 200_000_000;
 impl Coordinator<'_> {
     /// Runs the `requests`, and returns their outcomes; `None` if nothing was done.
     pub(crate) async fn run_combined(&mut self, requests: &[&Distributed]) -> Option<Vec<Outcome>> {
-        let mut combined = Distributed::transaction(&[], Watching::default());
+        let mut combined = Distributed::transaction(Vec::new(), Watching::default());
         combined.requests.extend(requests.iter().flat_map(|request| request.requests.iter().cloned()));
         let strays = combined.count_strays(&self.origin.net.worker().state);
         self.foresight = Foresight::of_combined(strays > 0);
