@@ -159,16 +159,12 @@ async fn the_near_cache_follows_changes_flushes_moves_and_expiry() {
         follows(&near, None, command).await;
     }
 
-    // Keys are read from a node between this node's part of a flush and that node's.
+    // A flush that waits for a node has no effect until its commit, and then drops what was read meanwhile.
     warm(&near, &other, 4).await;
     plain_reply(&nodes[1], "DEBUG PAUSE-WRITES 60000");
     let mut flusher = client(&nodes[0]);
     flusher.send(&["FLUSHALL"]).unwrap();
-    eventually("this node is flushed", async || near.near_cache_stats().keys == 0).await;
-    eventually("keys are read again", async || {
-        !all_are(&near, None).await && near.near_cache_stats().keys > 0
-    })
-    .await;
+    assert!(!all_are(&near, None).await && near.near_cache_stats().keys > 0);
     plain_reply(&nodes[1], "DEBUG PAUSE-WRITES 0");
     flusher.recv().unwrap();
     follows(&near, None, "a late flush").await;
