@@ -392,7 +392,7 @@ fn open_file(path: &Path) -> io::Result<Database> {
 
 fn builder() -> redb::Builder {
     let mut builder = Database::builder();
-    builder.set_cache_size(CACHE);
+    builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
     builder
 }
 
