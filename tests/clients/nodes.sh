@@ -46,7 +46,8 @@ serve() { # name command...
 # An authority, and a certificate that nodes and clients share, as docs/tls.md has it.
 certificates() (
     mkdir "$TLS_FILES" && cd "$TLS_FILES" &&
-        openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=authority -keyout ca.key -out ca.crt &&
+        openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=authority -addext keyUsage=critical,keyCertSign \
+            -keyout ca.key -out ca.crt &&
         printf 'subjectAltName=DNS:localhost,IP:127.0.0.1\n' >names &&
         openssl req -newkey rsa:2048 -nodes -subj /CN=node -keyout node.key -out node.csr &&
         openssl x509 -req -in node.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 2 -extfile names -out node.crt &&
