@@ -170,7 +170,8 @@ def await_result(what, attempt):
 def no_cpu_time(directory: Path) -> Path:
     """Builds the library of no_cpu_time.c in `directory`."""
     source, library = Path(__file__).with_name("no_cpu_time.c"), directory / "no_cpu_time.so"
-    subprocess.check_call(["cc", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", library, source])
+    flags = ["-std=gnu23", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
+    subprocess.check_call(["cc", *flags, "-o", library, source])
     return library
 
 

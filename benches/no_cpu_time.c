@@ -7,7 +7,7 @@
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     if (clock == CLOCK_THREAD_CPUTIME_ID) {
-        *time = (struct timespec){0};
+        *time = (struct timespec){};
         return 0;
     }
     return (int)syscall(SYS_clock_gettime, clock, time);

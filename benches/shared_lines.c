@@ -18,9 +18,9 @@
 #include "pub_tool_vkiscnums.h"
 
 #define MARK "*2\r\n$4\r\nECHO\r\n$4\r\nmark\r\n"
-#define LINE_BYTES 64
-#define FRAMES 8
-#define THREADS 1024
+constexpr UWord LINE_BYTES = 64;
+constexpr UInt FRAMES = 8;
+constexpr ThreadId THREADS = 1024;
 
 typedef struct Line {
     struct Line *next;
@@ -43,12 +43,12 @@ static VG_REGPARM(1) void note_store(Addr address) {
         VG_(HT_add_node)(lines, line);
     } else if (line->writer != thread) {
         line->moves++;
-        line->frames = VG_(get_StackTrace)(thread, line->stack, FRAMES, NULL, NULL, 0);
+        line->frames = VG_(get_StackTrace)(thread, line->stack, FRAMES, nullptr, nullptr, 0);
     }
     line->writer = thread;
 }
 
-static void print_and_reset(void) {
+static void print_and_reset() {
     VG_(HT_ResetIter)(lines);
     for (Line *line; (line = VG_(HT_Next)(lines)); line->moves = 0) {
         if (!line->moves) continue;
@@ -81,7 +81,7 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *in, const VexGuestLayo
         IRExpr *address = statement->tag == Ist_Store ? statement->Ist.Store.addr
                           : statement->tag == Ist_CAS ? statement->Ist.CAS.details->addr
                           : statement->tag == Ist_LLSC && statement->Ist.LLSC.storedata ? statement->Ist.LLSC.addr
-                                                                                        : NULL;
+                                                                                        : nullptr;
         addStmtToIRSB(out, statement);
         if (address) {
             void *entry = VG_(fnptr_to_fnentry)(note_store);
@@ -91,11 +91,11 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *in, const VexGuestLayo
     return out;
 }
 
-static void begin(void) { lines = VG_(HT_construct)("lines"); }
+static void begin() { lines = VG_(HT_construct)("lines"); }
 
 static void end(Int status) {}
 
-static void describe(void) {
+static void describe() {
     VG_(details_name)("shared-lines");
     VG_(details_description)("cache lines that workers write in turns");
     VG_(details_copyright_author)("Part of Shoal.");

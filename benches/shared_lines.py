@@ -130,6 +130,7 @@ def build_tool(directory: Path) -> None:
     (arch,), (address,) = ask("--variable=arch"), ask("--variable=valt_load_address")
     defined = [f"-D{name}=1" for name in (f"VGA_{arch}", "VGO_linux", f"VGP_{arch}_linux")]
     flags = [
+        "-std=gnu23",
         "-O2",
         "-Wall",
         "-Werror",
