@@ -12,7 +12,7 @@ import (
 	"github.com/mna/redisc"
 )
 
-func check(what string, expected, got interface{}, err error) {
+func check(what string, expected, got any, err error) {
 	if err != nil {
 		fmt.Printf("FAILED %s: %v\n", what, err)
 		os.Exit(1)
@@ -41,7 +41,7 @@ func redigo(nodes []string) {
 	here, there := dial(nodes[0]), dial(nodes[len(nodes)-1])
 	_, err := here.Do("DEL", "go:n", "go:x", "go:y", "go:hash")
 	check("del", nil, nil, err)
-	for n := 0; n < 100; n++ {
+	for range 100 {
 		check("send", nil, nil, here.Send("INCR", "go:n"))
 	}
 	check("flush", nil, nil, here.Flush())
@@ -82,7 +82,7 @@ func cluster(nodes []string) {
 	}
 	defer all.Close()
 	check("refresh", nil, nil, all.Refresh())
-	for n := 0; n < 50; n++ {
+	for n := range 50 {
 		conn, key := all.Get(), fmt.Sprint("go:", n)
 		_, err := conn.Do("SET", key, n)
 		check("cluster set", nil, nil, err)
@@ -105,7 +105,7 @@ func items(servers []string) {
 	check("stale cas", memcache.ErrCASConflict, client.CompareAndSwap(item), nil)
 	check("touch", nil, nil, client.Touch("go", 50))
 	var keys []string
-	for n := 0; n < 20; n++ {
+	for n := range 20 {
 		keys = append(keys, fmt.Sprint("go", n))
 		check("store", nil, nil, client.Set(&memcache.Item{Key: keys[n], Value: []byte("v")}))
 	}
