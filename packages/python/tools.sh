@@ -10,6 +10,6 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1
 
 # Installs packages into $tools, in the versions of constraints.txt.
 install_tools() {
-    [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
+    [ "$("$tools/bin/python" --version 2>&1)" = "$(python3 --version)" ] || python3 -m venv --clear "$tools"
     "$tools/bin/pip" install --quiet --no-compile --constraint "$here/constraints.txt" "$@"
 }

@@ -181,10 +181,19 @@ def test_decorator(cache):
     assert price.invalidate(8)
     assert price(8) == 6
     assert price({"a": 1, "b": 2}) == price({"b": 2, "a": 1})
+    assert price(frozendict(a=1, b=2)) == price(frozendict(b=2, a=1))
     with pytest.raises(TypeError, match="pass key="):
         price(object())
     with pytest.raises(TypeError, match="pass key="):
         cache.cached()(lambda: 1)
+
+
+def test_decorator_leaves_annotations_alone(cache):
+    @cache.cached()
+    def size(items: OnlyForTypeCheckers):  # noqa: F821
+        return len(items)
+
+    assert size([1, 2]) == 2
 
 
 def test_decorated_method(cache):

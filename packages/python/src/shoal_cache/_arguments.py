@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable
 from datetime import timedelta
 
-Duration = float | timedelta
+type Duration = float | timedelta
 """A number counts in seconds."""
 
 # As in the server's directives.

@@ -1,13 +1,11 @@
 """The cache of objects that applications use."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from ._arguments import Duration, to_ms, to_seconds, to_tags
 from ._claim import Claim, read_head
@@ -21,11 +19,8 @@ from ._near import NearStats
 from ._process import PerProcess
 from ._reader import Reader
 
-if TYPE_CHECKING:
-    from ._client import Client
-
-P = ParamSpec("P")
-T = TypeVar("T")
+# It imports this module.
+lazy from ._client import Client
 
 _BATCH_KEYS = 500
 _WAIT_S = 60
@@ -158,7 +153,7 @@ class Cache:
         """Deletes the keys that any process has stored through a cache of this name."""
         self.delete_tagged(self._tag)
 
-    def get_or_compute(
+    def get_or_compute[T](
         self,
         key: str,
         loader: Callable[[], T],
@@ -193,7 +188,7 @@ class Cache:
             value = self._codec.loads(data)
         return cast("T", value)
 
-    async def aget_or_compute(
+    async def aget_or_compute[T](
         self,
         key: str,
         loader: Callable[[], Awaitable[T]],
@@ -217,7 +212,7 @@ class Cache:
             value = self._codec.loads(data)
         return cast("T", value)
 
-    def cached(
+    def cached[**P, T](
         self,
         *,
         ttl: Duration | None = None,
@@ -284,5 +279,5 @@ def _lifetime(ttl: Duration | None) -> Command:
     return [] if ttl is None else ["PX", to_ms("ttl", ttl)]
 
 
-def _batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[start : start + _BATCH_KEYS] for start in range(0, len(items), _BATCH_KEYS))

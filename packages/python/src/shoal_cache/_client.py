@@ -1,7 +1,5 @@
 """The client of a server or cluster, which owns connections and caches."""
 
-from __future__ import annotations
-
 import json
 import re
 import weakref

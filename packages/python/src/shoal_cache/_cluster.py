@@ -11,13 +11,11 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from ._connection import Address, Command, Connection, Invalidate, parse
 from ._errors import Error, Unavailable, log
 from ._process import PerProcess
-
-T = TypeVar("T")
 
 _DISCOVERY_INTERVAL_S = 10
 _PROBE_INTERVAL_S = 0.25
@@ -88,7 +86,7 @@ class Cluster:
 
         return self.with_failover(attempt, lambda: repeatable or not was_sent)
 
-    def with_failover(
+    def with_failover[T](
         self, attempt: Callable[[Address], T], may_retry: Callable[[], bool] = lambda: True
     ) -> T:
         """Calls `attempt` for one node after another, as long as it raises Unavailable."""

@@ -9,13 +9,13 @@ from typing import Any, Final, Protocol
 
 from ._errors import log
 
-MISSING: Final = object()
+MISSING: Final = sentinel("MISSING")
 """Stands for no value, as None is a value."""
 
 PLACEHOLDER: Final = b"\xffshoal-loading:"
 """How a key's bytes begin while its value is being computed. Such a key counts as missing."""
 
-Snapshot = tuple[Callable[[Any], Any] | None, Any]
+type Snapshot = tuple[Callable[[Any], Any] | None, Any]
 """A function and the argument from which it makes a copy of a value; or None and an immutable value."""
 
 _IMMUTABLE = frozenset({str, bytes, int, float, bool, type(None)})

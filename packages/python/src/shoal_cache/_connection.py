@@ -12,8 +12,8 @@ from redis.connection import parse_url
 
 from ._errors import AccessDenied, Conflict, Error, OutOfMemory, ReadOnly, Unavailable
 
-Command = Sequence[bytes | str | int]
-Invalidate = Callable[[list[bytes] | None], None]
+type Command = Sequence[bytes | str | int]
+type Invalidate = Callable[[list[bytes] | None], None]
 """Drops these keys from a near cache, or all keys."""
 
 # A socket's timeout covers a whole sendall(), so large values are sent in pieces.

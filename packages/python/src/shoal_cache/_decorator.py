@@ -1,42 +1,38 @@
 """The decorator behind `Cache.cached`, and the keys that it derives from arguments."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 from uuid import UUID
 
 from ._arguments import Duration
 
-if TYPE_CHECKING:
-    from ._cache import Cache
-
-P = ParamSpec("P")
-R_co = TypeVar("R_co", covariant=True)
+# It imports this module.
+lazy from ._cache import Cache
 
 _PLAIN = (type(None), int, float, str, bytes, date, datetime, time, timedelta, Decimal, UUID, Enum, PurePath)
 
 
-class Cached(Protocol[P, R_co]):
+class Cached[**P, R](Protocol):
     """A function whose results are cached."""
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> bool:
         """Deletes the result for these arguments, which for a method include the instance."""
 
     @overload
-    def __get__(self, instance: None, owner: type, /) -> Cached[P, R_co]: ...
+    def __get__(self, instance: None, owner: type, /) -> Cached[P, R]: ...
 
     @overload
-    def __get__(self, instance: object, owner: type, /) -> Callable[..., R_co]: ...
+    def __get__(self, instance: object, owner: type, /) -> Callable[..., R]: ...
 
 
 def decorate(
@@ -73,7 +69,8 @@ def _default_key(function: Callable[..., Any], closure_names: set[str]) -> Calla
         if name in closure_names:
             raise TypeError(f"another cached function is also named {name}; pass key= to cached()")
         closure_names.add(name)
-    signature = inspect.signature(function)
+    # Annotations may name what is not defined yet, or only for a type checker.
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
 
     def key(*args: Any, **kwargs: Any) -> str:
         bound = signature.bind(*args, **kwargs)
@@ -91,7 +88,7 @@ def _canonical(value: object) -> str:
         parts = [_canonical(item) for item in value]
     elif isinstance(value, set | frozenset):
         parts = sorted(_canonical(item) for item in value)
-    elif isinstance(value, dict):
+    elif isinstance(value, dict | frozendict):
         parts = sorted(_canonical(item) for item in value.items())
     else:
         raise TypeError(f"cannot make a key from an argument of type {type(value).__name__}; pass key=")

@@ -13,7 +13,7 @@ import concurrent.futures
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 
 from ._claim import Claim
@@ -81,12 +81,8 @@ class Flights:
                 with self._leading(key, flight), closing(claim):
                     flight.data = await _alead(claim, load, deadline)
                 return flight.data
-            # Before Python 3.12, wait_for would swallow a cancellation that comes as the flight ends.
-            ended = asyncio.wrap_future(flight.ended)
-            try:
-                await asyncio.wait([ended], timeout=_left(deadline))
-            finally:
-                ended.cancel()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.wrap_future(flight.ended), _left(deadline))
             data = flight.result(self._independent)
             if data is not None and has_waited:
                 return data

@@ -2,12 +2,9 @@
 
 import os
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates for itself. Threads may race, so `create` has no side effects.
 
     It compares process ids, because servers that fork in C, such as uWSGI, may skip Python's fork hooks.

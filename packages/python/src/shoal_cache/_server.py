@@ -3,8 +3,6 @@
 The child ends when its stdin closes. So it needs no exit hook, and forked workers keep it alive.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -23,8 +21,8 @@ from ._codec import Serializer
 from ._errors import ServerError
 from ._fallback import OUTAGE_TTL_S
 
-StrPath = str | os.PathLike[str]
-Directive = StrPath | int | Sequence[StrPath | int]
+type StrPath = str | os.PathLike[str]
+type Directive = StrPath | int | Sequence[StrPath | int]
 
 _EXIT_TIMEOUT_S = 60
 # Above twice the lease of a local cluster, so that a request outlasts a failover.

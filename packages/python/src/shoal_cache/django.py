@@ -168,7 +168,7 @@ class ShoalCache(BaseCache):
         self,
         key: Any,
         default: Any,
-        timeout: Any = DEFAULT_TIMEOUT,
+        timeout: Any = DEFAULT_TIMEOUT,  # noqa: ASYNC109 - Django names it, and it is a TTL.
         version: int | None = None,
         *,
         tags: Iterable[str] = (),
