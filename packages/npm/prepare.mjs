@@ -3,13 +3,12 @@
 // It compiles src/ into lib/, and puts the server there: the one that SHOAL_BINARY names, or else one that cargo builds.
 
 import { spawnSync } from "node:child_process";
-import { chmodSync, copyFileSync, cpSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import { chmodSync, copyFileSync, cpSync, mkdtempDisposableSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
 
-const here = dirname(fileURLToPath(import.meta.url));
+const here = import.meta.dirname;
 const lib = join(here, "lib");
 
 try {
@@ -45,17 +44,14 @@ function compileServer() {
 function compileWrapper() {
   const npm = process.env.npm_execpath;
   if (!npm) throw new Error("this script is for npm to run");
-  const work = mkdtempSync(join(tmpdir(), "shoal-cache-"));
-  try {
-    cpSync(join(here, "tools"), work, { recursive: true });
-    for (const name of ["src", "tsconfig.json"]) cpSync(join(here, name), join(work, name), { recursive: true });
-    // The options of the outer npm, such as --global, reach this one too.
-    const local = ["--ignore-scripts", "--include=dev", "--no-global", "--no-audit", "--prefix", work];
-    run(process.execPath, [npm, "ci", ...local], work);
-    run(process.execPath, ["node_modules/typescript/bin/tsc", "--outDir", lib], work);
-  } finally {
-    rmSync(work, { recursive: true, force: true });
-  }
+  using directory = mkdtempDisposableSync(join(tmpdir(), "shoal-cache-"));
+  const work = directory.path;
+  cpSync(join(here, "tools"), work, { recursive: true });
+  for (const name of ["src", "tsconfig.json"]) cpSync(join(here, name), join(work, name), { recursive: true });
+  // The options of the outer npm, such as --global, reach this one too.
+  const local = ["--ignore-scripts", "--include=dev", "--no-global", "--no-audit", "--prefix", work];
+  run(process.execPath, [npm, "ci", ...local], work);
+  run(process.execPath, ["node_modules/@typescript/native/bin/tsc", "--outDir", lib], work);
 }
 
 /**

@@ -1,9 +1,8 @@
 // stage.mjs DIR TARGET=BINARY...: makes a folder in DIR for each package, with all but the compiled code. ./build runs this.
 
 import { chmodSync, copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
 
 const PLATFORMS = new Map([
   ["x86_64-unknown-linux-gnu", "linux-x64-gnu"],
@@ -15,7 +14,7 @@ const PLATFORMS = new Map([
   ["x86_64-pc-windows-gnu", "win32-x64"],
 ]);
 
-const here = dirname(fileURLToPath(import.meta.url));
+const here = import.meta.dirname;
 const top = join(here, "../..");
 const [staged, ...pairs] = process.argv.slice(2);
 const main = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));

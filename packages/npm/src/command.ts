@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// The `shoal` command. Node 20 cannot replace its process, so it stays, and passes on signals and the exit code.
+// The `shoal` command. Node's `process.execve` is experimental, so Node stays, and passes on signals and the exit code.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

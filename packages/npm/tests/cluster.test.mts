@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { start } from "shoal-cache";
-import { connectIoredis, connectNodeRedis, countRunning, eventually } from "./kit.mjs";
+import { connectIoredis, connectNodeRedis, countRunning, eventually } from "./kit.mts";
 
 test("three nodes keep their keys through a kill, a stop and a silent node", async () => {
   await using cluster = await start({ nodes: 3, "cluster-lease-time": 2000 });

@@ -4,7 +4,7 @@ import { readdirSync } from "node:fs";
 import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { start } from "shoal-cache";
-import { allEnded, application, countRunning, temporaryDirectory } from "./kit.mjs";
+import { allEnded, application, countRunning, temporaryDirectory } from "./kit.mts";
 
 test("await using ends the server, even a paused one", async () => {
   const server = await start();

@@ -4,7 +4,7 @@ import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from "node:f
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { start } from "shoal-cache";
-import { application, countRunning, run, temporaryDirectory } from "./kit.mjs";
+import { application, countRunning, run, temporaryDirectory } from "./kit.mts";
 
 const COMMAND = "node_modules/.bin/shoal";
 const PLATFORM = `shoal-cache-linux-${process.arch}`;

@@ -4,7 +4,7 @@ import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { shared, ShoalError, start } from "shoal-cache";
-import { connectIoredis, connectNodeRedis, temporaryDirectory } from "./kit.mjs";
+import { connectIoredis, connectNodeRedis, temporaryDirectory } from "./kit.mts";
 
 test("ioredis and node-redis run a Lua script", async () => {
   const script = "return redis.call('INCRBY', KEYS[1], cjson.decode(ARGV[1]).by)";
