@@ -5,7 +5,6 @@ import os
 import unittest
 import uuid
 
-# Not where they are used: Python 3.11 cannot import while it complains of a socket that another library left open.
 import aiomcache
 import emcache
 from dogpile.cache import make_region

@@ -60,7 +60,13 @@ class Rq(unittest.TestCase):
     def work(self):
         from rq import SimpleWorker
 
-        SimpleWorker(["q"], connection=client(1, db=4)).work(burst=True, logging_level="ERROR")
+        class Worker(SimpleWorker):
+            def unsubscribe(self):
+                # RQ unsubscribes first. If its thread reads the reply before it is stopped, it waits for a minute.
+                self.pubsub_thread.stop(timeout=0)
+                super().unsubscribe()
+
+        Worker(["q"], connection=client(1, db=4)).work(burst=True, logging_level="ERROR")
 
     def test_jobs_results_and_failures(self):
         import framework_tasks as tasks
