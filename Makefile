@@ -6,8 +6,8 @@
 	bench-targets bench-production bench-sweep bench-counts bench-compression bench-gateways bench-restart instructions record-instructions shared-lines fuzz fuzz-if-possible fuzz-files fuzz-json miri \
 	test-release test-long-pool test-long-sim test-release-pool prepare-clients prepare-upgrade
 
-# Where `.ci/run` and this file install tools. Its Go comes first, as it is only there if the system's is too old.
-export PATH := $(CURDIR)/target/tools/go/bin:$(PATH):$(CURDIR)/target/tools/bin
+# Where `.ci/run` and this file install tools.
+export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
 run:
 	cargo run --release
@@ -212,20 +212,18 @@ lint:
 lint-scripts: target/tools/python/bin/ruff
 	shellcheck -x .ci/run benches/build-dist tests/parts tests/clients/run tests/clients/nodes.sh tests/clients/tools/*.sh conf/debian/post* conf/completions/shoal.bash tests/it/packages/machine.sh
 	$< check --no-cache tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
-	$< format --no-cache --check --line-length 110 tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
+	$< format --no-cache --check tests/clients/agents tests/clients/recipes tests/clients/faults benches/*.py packages/licences.py
 	$(<D)/mypy --cache-dir /dev/null --follow-imports silent --disallow-untyped-defs benches/cluster_counts.py benches/compression.py benches/gateways.py benches/rolling_restart.py benches/shared_lines.py packages/licences.py
 	tests/clients/run --install
 	tests/clients/node/node_modules/.bin/eslint -c tests/clients/node/eslint.config.mjs tests/clients src/admin/page
 
-# The Maven projects and the Go module of the tests. Needs checkstyle and Go 1.26.
+# The Maven projects and the Go module of the tests. Needs checkstyle and Go 1.27.
 GO_DRIVER := tests/clients/go/driver
 
 lint-clients:
 	checkstyle -c tests/clients/java/checkstyle.xml $$(find tests/clients/java/src tests/clients/agents tests/clients/recipes -name '*.java')
-ifeq ($(filter go,$(SHOAL_TEST_WITHOUT)),)
 	! gofmt -d $(GO_DRIVER) 2>&1 | grep .
 	CGO_ENABLED=0 go -C $(GO_DRIVER) vet -gcflags 'all=-N -l -dwarf=false'
-endif
 
 # The packages for npm, pip and NuGet, the scripts of a release, and the workflows.
 lint-packages:
@@ -237,7 +235,7 @@ lint-packages:
 
 target/tools/python/bin/ruff:
 	python3 -m venv target/tools/python
-	target/tools/python/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
+	target/tools/python/bin/pip install --quiet --disable-pip-version-check ruff==0.17.9 mypy==2.5.0
 
 # Full: about two hours, or half that with OPTIONS='--rounds 3'. Wants the servers that the tests compare with, and nothing else running. It draws charts in CHARTS.
 CHARTS ?= target/charts

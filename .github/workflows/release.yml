@@ -31,7 +31,7 @@ jobs:
   binary:
     needs: version
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     strategy:
       matrix:
@@ -72,7 +72,7 @@ jobs:
   files:
     needs: binary
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
@@ -80,14 +80,20 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/setup-dotnet@v5
         with:
           global-json-file: packages/dotnet/global.json
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - name: Install the other tools
         run: |
           apt-get update -qq
-          apt-get install -qq -y --no-install-recommends dpkg-dev file python3-venv redis-tools unzip zip
+          apt-get install -qq -y --no-install-recommends dpkg-dev file redis-tools unzip zip
+          micromamba create -q -y -p /opt/python --override-channels -c conda-forge python=3.15
+          ln -s /opt/python/bin/python3 /usr/local/bin
           cargo install --locked cargo-deb@3.8.0
       - uses: actions/download-artifact@v7
         with:
