@@ -26,7 +26,9 @@ FAILING = 10
 # The name of a queue whose primary is the node on this port.
 def queue_at(port)
   Sidekiq.redis do |redis|
-    ranges = redis.call('cluster', 'slots').select { |_, _, primary| primary[1] == port }
+    ranges = redis.call('cluster', 'partitions').flat_map do |_, slots, _, (primary, *)|
+      primary.each_slice(2).to_h.fetch('port') == port ? slots.each_slice(2).to_a : []
+    end
     (0..1000).map { |n| "mail#{n}" }.find do |name|
       slot = redis.call('cluster', 'keyslot', "queue:#{name}")
       ranges.any? { |first, last| slot.between?(first, last) }
