@@ -88,7 +88,11 @@ pub fn preloadable(name: &str, source: &str) -> Option<PathBuf> {
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     let (file, library) = (place.with_extension("c"), place.with_extension("so"));
     std::fs::write(&file, source).ok()?;
-    let made = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&file).status();
+    let made = Command::new("cc")
+        .args(["-std=gnu23", "-shared", "-fPIC", "-O1", "-o"])
+        .arg(&library)
+        .arg(&file)
+        .status();
     let _ = std::fs::remove_file(file);
     made.ok()?.success().then_some(library)
 }

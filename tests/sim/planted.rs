@@ -83,6 +83,12 @@ pub enum Fault {
     HoldsNoMessages,
     /// Each node sends its messages straight to the subscribers' nodes, as beside a member of 0.4.0.
     HasNoHub,
+    /// A part of a split read always reports that its keys are unchanged.
+    TrustsSplitReads,
+    /// As `CommitsOutOfTurn`, but among bulk commands, so that two MSETs leave a mix.
+    MixesBulkWrites,
+    /// A participant undoes its part of a bulk write when it is told to commit.
+    UndoesAtCommit,
     /// A replica skips the entries of flushes.
     MissesFlushes,
     /// A former primary that catches up does not name the keys of its writes that nobody else has got.
@@ -102,7 +108,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 36] = [
+const FAULTS: [(Fault, &[&str]); 39] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
@@ -138,6 +144,9 @@ const FAULTS: [(Fault, &[&str]); 36] = [
     (Fault::TracksNothing, &["keeps a stale", "would miss its own write"]),
     (Fault::HoldsNoMessages, &["has overtaken"]),
     (Fault::HasNoHub, &["disagree on the order"]),
+    (Fault::TrustsSplitReads, &["twins differ", "kind: Cycle"]),
+    (Fault::MixesBulkWrites, &["twins differ"]),
+    (Fault::UndoesAtCommit, &["twins differ"]),
     (Fault::MissesFlushes, &["copies differ", "no order explains"]),
 ];
 
@@ -200,16 +209,32 @@ fn miss_watched_changes(w: &World, at: usize, step: &mut Step) {
 pub fn misread(w: &World, at: usize, mut ask: Ask) -> Ask {
     match (w.setting.planted, &mut ask) {
         (Some(Fault::MissesWatchedChanges), Ask::Step(step)) => miss_watched_changes(w, at, step),
-        (Some(Fault::CommitsOutOfTurn), Ask::Commit { place, .. })
+        (Some(Fault::CommitsOutOfTurn | Fault::MixesBulkWrites), Ask::Commit { place, .. })
         | (Some(Fault::RaisesNoHorizons), Ask::Poll { place, .. }) => *place = None,
         (Some(Fault::RaisesOnlyParticipants), Ask::Poll { place, partitions, .. })
             if partitions.is_empty() =>
         {
             *place = None
         }
+        (Some(Fault::UndoesAtCommit), Ask::Commit { id, partitions, .. }) => {
+            return Ask::Finish { id: *id, partitions: partitions.iter().collect(), commit: false };
+        }
         _ => {}
     }
     ask
+}
+
+/// The `answer` to a part of a split read, but with keys that have never changed. `None` for any other answer.
+pub fn claim_unchanged(answer: &[u8]) -> Option<Vec<u8>> {
+    // The number of that event, with which the report at the end of such an answer begins.
+    const UNCHANGED: u8 = 11;
+    let (rest, len) = answer.split_last_chunk()?;
+    let (reply, report) = rest.split_at(rest.len().checked_sub(u32::from_le_bytes(*len) as usize)?);
+    let ((UNCHANGED, count, _), others) = postcard::take_from_bytes::<(u8, usize, u64)>(report).ok()? else {
+        return None;
+    };
+    let report = [&postcard::to_vec(&(UNCHANGED, count, u64::MAX)).ok()?, others].concat();
+    Some([reply, &report, &(report.len() as u32).to_le_bytes()].concat())
 }
 
 /// Has node `at` forget the ordered transaction that it has just been asked to commit.
@@ -325,6 +350,9 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         }
         Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
             crate::catching_up::setting(seed)
+        }
+        Fault::TrustsSplitReads | Fault::MixesBulkWrites | Fault::UndoesAtCommit => {
+            Setting::with_workload(seed, Workload::Bulk)
         }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),

@@ -110,6 +110,12 @@ pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Fram
             let answer = postcard::from_bytes(&frame.payload).expect("an answer");
             vec![answer_arrives(w, at, conn, frame.id, &ask, answer)]
         }
+        frame::REPLY
+            if w.setting.planted == Some(Fault::TrustsSplitReads)
+                && let Some(payload) = planted::claim_unchanged(&frame.payload) =>
+        {
+            vec![Frame { payload: payload.into(), ..frame }]
+        }
         _ => vec![frame],
     }
 }
