@@ -58,7 +58,8 @@ impl<V: Serialize + DeserializeOwned> Codec<V> for Postcard {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {
-        match postcard::take_from_bytes(bytes)? {
+        let unreadable = |why| format!("Postcard cannot read it as a value of this type: {why:?}");
+        match postcard::take_from_bytes(bytes).map_err(unreadable)? {
             (value, []) => Ok(value),
             (_, rest) => Err(format!("{} bytes follow the value", rest.len()).into()),
         }

@@ -446,5 +446,5 @@ fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, Failure> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    Ok(postcard::from_bytes(bytes)?)
+    Ok(postcard::from_bytes(bytes).map_err(|_| "the other node's message is not understood")?)
 }

@@ -370,7 +370,7 @@ fn is_blank(path: &Path) -> bool {
     read.is_ok() && first.iter().all(|byte| *byte == 0)
 }
 
-/// Opens or creates the file; if it is already open, the error names the process.
+/// Opens or creates the file, unless another node has it open.
 fn open_file(path: &Path) -> io::Result<Database> {
     // It holds the key that members prove to each other, and the digests of passwords.
     let file = os::private_file().read(true).write(true).create(true).truncate(false).open(path)?;

@@ -11,7 +11,7 @@
 //! Invariant: a thread that has a [`Guard`] has exclusive access.
 
 use super::platform::{AtomicU8, prefetch_to_write, sleep, spin_loop, yield_now};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{FairMutex, FairMutexGuard};
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -39,8 +39,8 @@ pub struct Lock<T> {
     ///
     /// Invariant: [`FREE`] or [`NEVER`].
     admits_at: AtomicU8,
-    /// The right to close the lock. About once a millisecond, this mutex goes to the thread that has waited longest.
-    turn: Mutex<()>,
+    /// The right to close the lock. It goes to the thread that has waited longest.
+    turn: FairMutex<()>,
     value: UnsafeCell<T>,
 }
 
@@ -62,7 +62,7 @@ impl<T> Lock<T> {
         Lock {
             state: AtomicU8::new(FREE),
             admits_at: AtomicU8::new(FREE),
-            turn: Mutex::new(()),
+            turn: FairMutex::new(()),
             value: UnsafeCell::new(value),
         }
     }
@@ -98,7 +98,7 @@ impl<T> Lock<T> {
     }
 
     /// Waits for the right to close and open the lock, which lasts until the result is dropped.
-    pub(super) fn await_turn(&self) -> MutexGuard<'_, ()> {
+    pub(super) fn await_turn(&self) -> FairMutexGuard<'_, ()> {
         self.turn.lock()
     }
 
