@@ -124,6 +124,10 @@ fn change_twins(w: &mut World, session: Session) {
         0 => "FLUSHDB".into(),
         1 => format!("DEL {}", twins(w, "")),
         2 => format!("UNLINK {}", twins(w, "")),
+        3 => {
+            let sets = (0..TWINS).map(|nth| format!("SET {}{value}; ", name(w, "twin", nth)));
+            format!("WATCH {}; MULTI; {}EXEC", twins(w, ""), String::from_iter(sets))
+        }
         _ => format!("MSET {}", twins(w, &value)),
     };
     use_twins(w, session, line, |w| sessions::go_on(w, 2 * WRITE_PAUSE_MS, change_twins));
@@ -140,10 +144,11 @@ fn look_at_twins(w: &mut World, session: Session) {
     use_twins(w, session, line, |w| sessions::go_on(w, READ_PAUSE_MS, look_at_twins));
 }
 
-/// Sends `line` in the database that has only the twins, and checks its reply.
+/// Sends the commands of `line` in the database that has only the twins, and checks the last reply.
 fn use_twins(w: &mut World, session: Session, line: String, then: fn(&mut World)) {
-    sessions::send(w, session, vec!["SELECT 1".into(), line.clone()], move |w, (_, replies)| {
-        if let Said::Reply(reply) = &replies.all[1] {
+    let lines = ["SELECT 1"].into_iter().chain(line.split("; ")).map(String::from).collect();
+    sessions::send(w, session, lines, move |w, (_, replies)| {
+        if let Some(Said::Reply(reply)) = replies.all.last() {
             let reply = decode(reply);
             let count = reply.int().map_or(reply.items().len(), |count| count as usize);
             let is_mixed = line.starts_with("MGET") && reply.items().iter().any(|it| *it != reply.items()[0]);

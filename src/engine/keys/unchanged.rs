@@ -3,6 +3,7 @@
 use super::Keys;
 use crate::engine::record::report::Unchanged;
 use crate::process::uptime_ns;
+use crate::state::transaction::Mode;
 
 impl Keys<'_> {
     /// What is to be reported of a read that has just run. For one without keys, that is about the partitions which it covers.
@@ -12,9 +13,10 @@ impl Keys<'_> {
         let mut add = |at: usize, hash: Option<u32>| {
             count += 1;
             let partition = &self.held[at].1;
-            // A read of whole partitions has not waited for blocked clients, whose elements count as popped.
-            let is_promised = hash.is_none() && partition.promises.exist();
-            let unchanged = partition.unchanged_since_ns(hash).filter(|_| !is_promised);
+            // A read of whole partitions has not waited for ordered transactions, nor for blocked clients, whose elements count as popped.
+            let is_behind =
+                hash.is_none() && (partition.is_in_use(Mode::OrderedRead) || partition.promises.exist());
+            let unchanged = partition.unchanged_since_ns(hash).filter(|_| !is_behind);
             since_ns = unchanged.unwrap_or(u64::MAX).max(since_ns);
         };
         if self.routed.is_empty() {

@@ -5,6 +5,7 @@ use super::forwarded::{Part, Parts, Target, Validation, by_primary};
 use super::locked;
 use super::redirect::is_redirected;
 use super::share::is_for_share;
+use crate::engine::client::Caller;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::table;
 use crate::engine::table::Row;
@@ -136,7 +137,10 @@ pub(super) fn await_whole(
         drop(first);
         return Some(wait_or_refuse(context, held, ticket));
     }
-    let reading = if command.flags.has(flag::ATOMIC) { Mode::OrderedRead } else { Mode::Read };
+    // A validated part would be read again after such a wait, so it only reports ordered transactions.
+    let is_validated = matches!(&context.client.caller, Caller::Peer(peer) if peer.is_validated);
+    let reading =
+        if command.flags.has(flag::ATOMIC) && !is_validated { Mode::OrderedRead } else { Mode::Read };
     await_transactions(context, if writes { Mode::Write } else { reading }, held)
 }
 

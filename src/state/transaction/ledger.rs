@@ -170,7 +170,7 @@ impl Claim {
 
     /// Whether it is an ordered transaction that has yet to change keys here.
     pub(crate) fn writes_in_turn(&self) -> bool {
-        self.holds() && self.locks.iter().any(|(_, mode)| mode == Mode::Ordered)
+        self.holds() && self.place.is_some() && self.locks.iter().any(|(_, mode)| !mode.only_reads())
     }
 
     /// Whether the client may already have its reply, although this partition has not committed. That cannot be so for
