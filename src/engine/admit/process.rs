@@ -24,6 +24,8 @@ const MONITOR_COPIES: usize = 8;
 /// Extra copies of a key at the coordinator of a distributed transaction: in its plan, locks, scratch copies and
 /// messages.
 const COORDINATED_KEY_COPIES: usize = 8;
+/// The overhead of each key there, if the command runs on copies: it is in several more lists and sets.
+const COPIED_KEY_BYTES: usize = 448;
 /// The largest connection command, such as CLIENT SETNAME, that is allowed while memory is short.
 const MAX_NAME_BYTES: usize = 4 << 10;
 /// How long an import waits for memory that it has been refused, in ns.
@@ -206,8 +208,11 @@ fn cost_of_coordinating(command: &Command, args: Args, is_queued: bool) -> usize
         keys += 1;
         bytes += args.get(at).map_or(0, <[u8]>::len);
     });
-    let is_atomic = keys > 1 && (command.may_change() || !matches!(command.spread, Spread::Keys(..)));
-    if is_atomic || is_queued || command.flags.has(flag::SCRIPT) { bytes * COORDINATED_KEY_COPIES } else { 0 }
+    let is_script = command.flags.has(flag::SCRIPT);
+    if keys > 1 && !is_script && !matches!(command.spread, Spread::Keys(..)) {
+        return bytes * COORDINATED_KEY_COPIES + keys * COPIED_KEY_BYTES;
+    }
+    if keys > 1 && command.may_change() || is_queued || is_script { bytes * COORDINATED_KEY_COPIES } else { 0 }
 }
 
 /// Whether a request stores one huge string, which needs no copy (`store/prepared.rs`).
