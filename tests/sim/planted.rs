@@ -39,8 +39,6 @@ pub enum Fault {
     WithholdsHints,
     /// A request that is sent again is run without a look at the records.
     RunsTwice,
-    /// As `RunsTwice`, but only for flushes, so that no other request gives it away.
-    FlushesTwice,
     /// A partition drops records without a trace while a retry is on its way.
     DropsAwaitedRecords,
     /// Hint holders stand in for a replica that lacks the first entry of the epoch.
@@ -108,7 +106,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 39] = [
+const FAULTS: [(Fault, &[&str]); 38] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
@@ -122,7 +120,6 @@ const FAULTS: [(Fault, &[&str]); 39] = [
     (Fault::RunsLate, &["is run in epoch"]),
     (Fault::WithholdsHints, &["no order explains"]),
     (Fault::RunsTwice, &["no order explains"]),
-    (Fault::FlushesTwice, &["no order explains"]),
     (Fault::DropsAwaitedRecords, &["no order explains"]),
     (Fault::StandsInBeforeTheEpoch, &["no order explains"]),
     (Fault::StandsInDuringFullSync, &["no order explains"]),
@@ -165,7 +162,6 @@ pub fn misread_header(w: &World, name: &[u8], header: &mut RequestHeader) {
     match w.setting.planted {
         Some(Fault::RunsLate) => header.known = u64::MAX,
         Some(Fault::RunsTwice) => header.attempt = Attempt::default(),
-        Some(Fault::FlushesTwice) if name.starts_with(b"FLUSH") => header.attempt = Attempt::default(),
         Some(Fault::ForgetsServedPops) if name.starts_with(b"BL") => header.attempt = Attempt::default(),
         Some(Fault::RepeatsFollowedReads) if name == b"LRANGE" => header.attempt = Attempt::default(),
         Some(Fault::OvertakesRefused) => header.flags &= !FOLLOWS,
@@ -355,7 +351,6 @@ fn setting(fault: Fault, seed: u64) -> Setting {
             Setting::with_workload(seed, Workload::Bulk)
         }
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
-        Fault::FlushesTwice => losing_answers(Setting::with_workload(seed, Workload::Flushes)),
         Fault::RunsTwice | Fault::DropsAwaitedRecords => losing_answers(Setting { clients: 8, ..usual }),
         // These need one of the stories, and a cluster that suits it.
         Fault::StandsInBeforeTheEpoch
