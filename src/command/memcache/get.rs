@@ -91,6 +91,10 @@ fn at_once(context: &mut RequestContext, names: &[&[u8]], reading: Reading, done
             flow = stop;
             break;
         }
+        // Only a change that is noted alone can be replicated without its value.
+        if reading.exptime.is_some() {
+            keys.note_states();
+        }
         *done += 1;
     }
     keys.note_states();
