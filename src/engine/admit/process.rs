@@ -212,7 +212,11 @@ fn cost_of_coordinating(command: &Command, args: Args, is_queued: bool) -> usize
     if keys > 1 && !is_script && !matches!(command.spread, Spread::Keys(..)) {
         return bytes * COORDINATED_KEY_COPIES + keys * COPIED_KEY_BYTES;
     }
-    if keys > 1 && command.may_change() || is_queued || is_script { bytes * COORDINATED_KEY_COPIES } else { 0 }
+    if keys > 1 && command.may_change() || is_queued || is_script {
+        bytes * COORDINATED_KEY_COPIES
+    } else {
+        0
+    }
 }
 
 /// Whether a request stores one huge string, which needs no copy (`store/prepared.rs`).

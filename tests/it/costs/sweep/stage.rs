@@ -144,6 +144,10 @@ impl Stage {
             self.keep_large(example.type_of(*key), &keys[*key])?;
         }
         let requests = self.prepare(example, shape, vec![keys])?;
+        // Keys that have just been written are read twice, whatever their size. The first read lets them count as unchanged.
+        if example.is_bulk_read() {
+            self.count(example.protocol(), &requests)?;
+        }
         self.count(example.protocol(), &requests)
     }
 
