@@ -19,7 +19,7 @@ use crate::state::cluster::busy;
 use crate::state::pubsub::neighbour::Opener;
 use crate::state::transaction::{Ask, encode};
 use crate::transport::clones::is_clone;
-use crate::transport::data::{NOT_UNDERSTOOD, kind, read_worker};
+use crate::transport::data::{NOT_UNDERSTOOD, kind, read_worker, stays_down};
 use crate::transport::{Purpose, accept, admit, log_refused_link};
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -65,6 +65,7 @@ pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
     let peer = Rc::new(RefCell::new(Peer::new(Rc::clone(&worker), node)));
     let applier = Rc::new(Applier::new(Rc::clone(&worker), node));
     let linked = Rc::new(worker.state.cluster.awaited.link(link.peer().incarnation));
+    spawn_local(end_if_frozen(Rc::clone(&worker), node, link.sender()));
     let receiver =
         Receiver { worker, node, peer: Rc::clone(&peer), applier, linked: Rc::clone(&linked), uplink: None };
     spawn_local(async move {
@@ -73,6 +74,16 @@ pub(crate) fn serve(worker: Rc<Worker>, link: Link) {
         peer.borrow_mut().leave();
         drop(linked);
     });
+}
+
+/// Closes a link whose `node` stays down. A frozen process keeps its connections, and on waking would send the requests that it
+/// was about to forward. They could undo what their clients have written since.
+async fn end_if_frozen(worker: Rc<Worker>, node: NodeId, sender: Sender) {
+    tokio::select! {
+        biased;
+        _ = sender.ended() => {}
+        () = stays_down(&worker, node) => sender.close(),
+    }
 }
 
 /// Passes each frame of a data link to the part that deals with it.

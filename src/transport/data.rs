@@ -14,6 +14,7 @@ use crate::cluster::joining::address_of;
 use crate::cluster::link::{CallError, Connection, Identity, Link, LinkError, Sender};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::state::State;
+use crate::state::cluster::cut_off;
 use crate::transport;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
@@ -287,6 +288,18 @@ pub(crate) fn tell_all(worker: &Worker, kind: u8, payload: &[u8]) {
 /// Ready once `node` counts as down.
 pub(crate) async fn is_down(worker: &Worker, node: NodeId) {
     until(worker, |map| !map.is_up(node)).await;
+}
+
+/// Ready once `node` has been up, and then down for so long that it lets its clients go.
+pub(crate) async fn stays_down(worker: &Worker, node: NodeId) {
+    let is_up = || until(worker, move |map| map.is_up(node));
+    is_up().await;
+    loop {
+        is_down(worker, node).await;
+        if timeout(cut_off::ELECTION_TIME, is_up()).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Ready once the map is such that `holds`.

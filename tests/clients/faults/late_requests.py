@@ -19,6 +19,8 @@ FROZEN_S = 7
 UNLEASED_S = 3
 # Soon after this time, Linux sends a packet for the sixth time. It then arrives before any news of its node.
 RESENDING_S = 6.15
+# So many requests of each client keep a node busy until it is frozen.
+BURST = 500
 WRITES = {
     "set": (6379, "SET {0} older"),
     "mset": (6379, "MSET {0} older {0}:b older"),
@@ -34,7 +36,7 @@ class LateRequests(unittest.TestCase):
     def setUpClass(cls):
         cls.servers = Reference() if os.environ.get("AGAINST") == "reference" else Shoal()
 
-    def go_through(self, fault, has_lasted, reconnects=False):
+    def go_through(self, fault, has_lasted, reconnects=False, is_busy=False):
         eventually(self.servers.is_whole, "the cluster is whole")
         away = self.servers.master()
         other = self.servers.bystander("balanced", next(number for number in NODES if number != away))
@@ -51,6 +53,9 @@ class LateRequests(unittest.TestCase):
             with suppress(redis.RedisError):
                 return other.mset(dict.fromkeys(clients, "newer"))
 
+        if is_busy:
+            for key, client in clients.items():
+                client.sendall(f"SET {key} older\r\n".encode() * BURST)
         with fault(away):
             began = time.monotonic()
             if reconnects:
@@ -71,6 +76,10 @@ class LateRequests(unittest.TestCase):
 
     def test_a_frozen_node(self):
         self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S, reconnects=True)
+
+    @unittest.skipIf(os.environ.get("AGAINST"), "only Shoal forwards requests")
+    def test_a_node_that_freezes_while_it_forwards(self):
+        self.go_through(self.servers.frozen, lambda _, seconds: seconds > FROZEN_S, is_busy=True)
 
     def cut_off(self, has_rerouted, has_lasted):
         eventually(self.servers.is_whole, "the cluster is whole")
