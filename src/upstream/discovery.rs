@@ -52,7 +52,7 @@ fn of_sentinel(name: &str, fields: &Reply, primary: Reply) -> Result<View, Strin
     };
     let epoch = items(fields).as_chunks::<2>().0.iter().find(|field| text(&field[0]) == Some("config-epoch"));
     Ok(View {
-        shards: vec![Shard { address, slots: Vec::from([0..=0]), ..Shard::default() }],
+        shards: vec![Shard { address, slots: Vec::from_iter(Some(0..=0)), ..Shard::default() }],
         epoch: epoch.and_then(|field| text(&field[1])?.parse().ok()).unwrap_or(0),
         failed: Vec::new(),
     })
