@@ -36,6 +36,8 @@ struct Model {
     edition: u64,
     /// How many of a hundred requests are scripts.
     scripts: u32,
+    /// Whether each of its requests has one key. Others make a pipeline a transaction, and this one is forwarded.
+    is_plain: bool,
 }
 
 /// A command, and how its reply must begin.
@@ -55,8 +57,8 @@ pub fn begin(w: &mut World) {
 }
 
 fn connect(w: &mut World, session: Session) {
-    let scripts = [0, 30, 80][w.rng.usize(..3)];
-    let model = Model { number: new_element(w) as usize, scripts, ..Model::default() };
+    let (scripts, is_plain) = [(0, true), (0, false), (30, false), (80, false)][w.rng.usize(..4)];
+    let model = Model { number: new_element(w) as usize, scripts, is_plain, ..Model::default() };
     send(w, session, model);
 }
 
@@ -68,8 +70,8 @@ fn send(w: &mut World, session: Session, mut model: Model) {
     let longest = if w.chance(30) { 30 } else { 8 };
     for _ in 0..w.rng.usize(2..longest) {
         match w.rng.u32(..100) {
-            0..12 => exchanges.push(model.change_session(w)),
-            12..22 => exchanges.extend(model.transaction(w)),
+            0..12 if !model.is_plain => exchanges.push(model.change_session(w)),
+            12..22 if !model.is_plain => exchanges.extend(model.transaction(w)),
             _ => exchanges.push(model.command(w)),
         }
     }
@@ -150,13 +152,15 @@ impl Model {
         match w.rng.u32(..100) {
             0..25 => (format!("SET {key} {value} GET"), self.set(&key, &value)),
             25..55 => (format!("GET {key}"), self.get(&key)),
-            55..65 => (format!("MGET {key} {other}"), array(&[self.get(&key), self.get(&other)])),
-            65..75 => {
+            55..65 if !self.is_plain => {
+                (format!("MGET {key} {other}"), array(&[self.get(&key), self.get(&other)]))
+            }
+            65..75 if !self.is_plain => {
                 self.set(&key, &value);
                 self.set(&other, &value);
                 (format!("MSET {key} {value} {other} {value}"), "+OK\r\n".into())
             }
-            75..82 => {
+            75..82 if !self.is_plain => {
                 let line = format!("DEL {key} {other}");
                 let removed =
                     [key, other].into_iter().filter_map(|key| self.strings.remove(&(self.db, key))).count();

@@ -87,7 +87,7 @@ pub enum Fault {
     MixesBulkWrites,
     /// A participant undoes its part of a bulk write when it is told to commit.
     UndoesAtCommit,
-    /// A replica skips the entries of flushes.
+    /// A participant skips its part of a flush.
     MissesFlushes,
     /// A former primary that catches up does not name the keys of its writes that nobody else has got.
     KeepsUnconfirmedWrites,
@@ -144,7 +144,7 @@ const FAULTS: [(Fault, &[&str]); 38] = [
     (Fault::TrustsSplitReads, &["twins differ", "kind: Cycle"]),
     (Fault::MixesBulkWrites, &["twins differ"]),
     (Fault::UndoesAtCommit, &["twins differ"]),
-    (Fault::MissesFlushes, &["copies differ", "no order explains"]),
+    (Fault::MissesFlushes, &["no order explains"]),
 ];
 
 /// Has a partition drop its records while a retry is held up, and claim that it has them all.
@@ -201,9 +201,21 @@ fn miss_watched_changes(w: &World, at: usize, step: &mut Step) {
     }
 }
 
+/// Replaces the flushes of a `step` by a command that has the same reply, and does nothing.
+fn miss_flushes(step: &mut Step) {
+    for work in &mut step.work {
+        if let Work::Call(call) = work
+            && call.args.as_args()[0].starts_with(b"FLUSH")
+        {
+            call.args = ["SELECT", "0"].into_iter().collect();
+        }
+    }
+}
+
 /// What node `at` takes a message of a distributed transaction for.
 pub fn misread(w: &World, at: usize, mut ask: Ask) -> Ask {
     match (w.setting.planted, &mut ask) {
+        (Some(Fault::MissesFlushes), Ask::Step(step)) => miss_flushes(step),
         (Some(Fault::MissesWatchedChanges), Ask::Step(step)) => miss_watched_changes(w, at, step),
         (Some(Fault::CommitsOutOfTurn | Fault::MixesBulkWrites), Ask::Commit { place, .. })
         | (Some(Fault::RaisesNoHorizons), Ask::Poll { place, .. }) => *place = None,

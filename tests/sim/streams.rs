@@ -9,7 +9,7 @@ use bytes::Bytes;
 use shoal::internals::cluster::metadata::NodeId;
 use shoal::internals::replication::follower::{Follower, Verdict};
 use shoal::internals::state::replication::hints::{Hint, HintSender};
-use shoal::internals::state::replication::{Acknowledgement, Record, Refused, ReplicationStream, effect};
+use shoal::internals::state::replication::{Acknowledgement, Record, Refused, ReplicationStream};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -243,8 +243,7 @@ pub fn apply_records(w: &mut World, at: usize) {
                     if w.errs(Fault::AppliesTwice, 5) {
                         effects.extend_from_within(..);
                     }
-                    let is_flush = effects.first() == Some(&effect::kind::CLEAR);
-                    if w.errs(Fault::LeavesOut, 5) || is_flush && w.errs(Fault::MissesFlushes, 100) {
+                    if w.errs(Fault::LeavesOut, 5) {
                         effects.clear();
                     }
                 }
