@@ -247,6 +247,7 @@ fn a_node_that_returns_gets_its_own_partitions_back_without_a_full_sync() {
             let counts = w.catch_ups.counts;
             assert!(counts.full == full && counts.resumed > resumed, "seed {seed}, way {way}: {counts:?}");
             assert_eq!(placement(&w), before, "seed {seed}, way {way}");
+            checks::await_entries(&mut w);
             checks::copies_are_alike(&w);
         }
     }

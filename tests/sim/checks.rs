@@ -217,8 +217,18 @@ pub fn is_unsettled(w: &World) -> Option<String> {
     (!changes.is_empty()).then(|| format!("to be changed: {changes:?}"))
 }
 
+/// Lets the entries arrive that are on their way, as a key may have expired just now. A copy that never gets one still differs.
+pub fn await_entries(w: &mut World) {
+    for _ in 0..1000 {
+        if have_all_entries(w) {
+            break;
+        }
+        w.run_ms(1);
+    }
+}
+
 /// Whether all in-sync copies have the last entry of their primary.
-pub fn have_all_entries(w: &World) -> bool {
+fn have_all_entries(w: &World) -> bool {
     w.group.last().numbered().all(|(number, a)| {
         let last = |id: &NodeId| {
             let partition = w.nodes[consensus::place(*id)].state.keyspace.enter(number);

@@ -191,13 +191,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     );
     // A node may have started again meanwhile, and entries may be on their way.
     settle(&mut w, SETTLES_MS);
-    // A key may have expired just now. A copy that never gets that entry still differs.
-    for _ in 0..1000 {
-        if checks::have_all_entries(&w) {
-            break;
-        }
-        w.run_ms(1);
-    }
+    checks::await_entries(&mut w);
     checks::copies_are_alike(&w);
     checks::histories(&w);
     transfers::check(&w);

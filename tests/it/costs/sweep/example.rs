@@ -77,11 +77,6 @@ impl Example {
         row.filter(|_| self.protocol() == Protocol::Resp).map(|row| row.command)
     }
 
-    /// Whether it returns the values of several keys, each from its own node.
-    pub fn is_bulk_read(&self) -> bool {
-        [&b"MGET"[..], b"gets"].contains(&&self.request[0][..])
-    }
-
     pub fn type_of(&self, key: usize) -> &str {
         self.keys[key].trim_end_matches(char::is_numeric)
     }

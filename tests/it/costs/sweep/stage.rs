@@ -144,9 +144,10 @@ impl Stage {
             self.keep_large(example.type_of(*key), &keys[*key])?;
         }
         let requests = self.prepare(example, shape, vec![keys])?;
-        // Keys that have just been written are read twice, whatever their size. The first read lets them count as unchanged.
-        if example.is_bulk_read() {
-            self.count(example.protocol(), &requests)?;
+        // A bulk read of keys that have just changed is repeated, whatever their size. After a few such reads, the keys have
+        // rested for longer than one takes.
+        if let Some(read) = requests.iter().find(|words| [&b"MGET"[..], b"gets"].contains(&&words[0][..])) {
+            (0..4).try_for_each(|_| self.count(example.protocol(), std::slice::from_ref(read)).map(drop))?;
         }
         self.count(example.protocol(), &requests)
     }
