@@ -27,11 +27,11 @@ CONNECTIONS = 50
 VALUE = "x" * 100
 KEYS = [f"key:{number:012}" for number in range(4000)]
 FOUND_BYTES = len(f"${len(VALUE)}\r\n{VALUE}\r\n")
-CALL = r"::\{\{closure\}\}(?:'\d+)?\ncalls=.*\n\S+ (\d+)"
+CALL = r"::\{closure#\d+\}(?:'\d+)?\ncalls=.*\n\S+ (\d+)"
 # A call of a periodic task, with all its instructions. Under callgrind, these tasks take as many as the requests.
 PERIODIC = re.compile(
     r"^cfn=shoal::(?:(?:worker::tick|worker::defrag|broadcast::\w+|persistence::jobs)::run|\S+::overdue::keep"
-    r"|replication::read_leases::keep::\{\{closure\}\})" + CALL,
+    r"|replication::read_leases::keep::\{closure#0\})" + CALL,
     re.MULTILINE,
 )
 # The task that renews a read lease also does a participant's part of a transaction, which must count.

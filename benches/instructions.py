@@ -35,22 +35,22 @@ UNUSED_PORTS = iter(range(12_000, 22_000))
 
 # None of these calls another, which would switch counting off again.
 COUNTED = [
-    "shoal::connection::batch::Batch::read",
-    "shoal::connection::batch::Batch::send",
-    "shoal::connection::turn::<impl shoal::connection::Connection>::run",
-    "shoal::connection::turn::<impl shoal::connection::Connection>::conclude",
-    "shoal::connection::awaiting::<impl shoal::connection::Connection>::await_nodes::{{closure}}",
-    "shoal::routing::flight::Flight::takes",
-    "shoal::routing::flight::Flight::begin",
-    "shoal::routing::flight::Flight::end",
+    "<shoal::connection::batch::Batch>::read",
+    "<shoal::connection::batch::Batch>::send",
+    "<shoal::connection::Connection>::run",
+    "<shoal::connection::Connection>::conclude",
+    "<shoal::connection::Connection>::await_nodes::{closure#0}",
+    "<shoal::routing::flight::Flight>::takes",
+    "<shoal::routing::flight::Flight>::begin",
+    "<shoal::routing::flight::Flight>::end",
     "shoal::routing::peer::bundled::take",
-    "shoal::routing::peer::Peer::take",
-    "shoal::routing::peer::held::Group::send::{{closure}}",
-    "shoal::replication::receiver::Applier::work_off::{{closure}}",
+    "<shoal::routing::peer::Peer>::take",
+    "<shoal::routing::peer::held::Group>::send::{closure#0}",
+    "<shoal::replication::receiver::Applier>::work_off::{closure#0}",
 ]
 CLOCK = {
-    "shoal::engine::clock::Clock::read_ns",
-    "shoal::engine::clock::Clock::resync",
+    "<shoal::engine::clock::Clock>::read_ns",
+    "<shoal::engine::clock::Clock>::resync",
     "shoal::engine::run::strain::note_slow",
 }
 # ECHO makes callgrind write its counts to the next file.

@@ -44,7 +44,7 @@ CLIENTS_PER_WORKER = 4
 TOOL = "shared-lines"
 # A worker calls the log's writer at most twice for each write to the file. Here each request is such a write; under load
 # hundreds share one.
-CALLS_WRITER = re.compile("Log::order|Condvar::notify_one")
+CALLS_WRITER = re.compile("Log>::order|Condvar>::notify_one")
 
 WATCHING = [f"--tool={TOOL}", "--log-file=lines", "--quiet", "--fair-sched=yes"]
 
