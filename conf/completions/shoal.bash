@@ -215,7 +215,6 @@ _shoal_words() {
             --cluster-client-port
             --ack
             --read-from
-            --pipeline-order
             --sharded
             --region-auto
             --region-max-size
@@ -263,7 +262,6 @@ _shoal_words() {
         *:--propagation-error-behavior) values=(ignore panic panic-on-replicas) ;;
         *:--cluster-preferred-endpoint-type) values=(ip hostname unknown-endpoint) ;;
         *:--upstream-distribution) values=(ketama modula random libmemcached-modula libmemcached-consistent all) ;;
-        *:--pipeline-order) values=(keys all) ;;
         *:--log-timestamp-format) values=(legacy iso8601 milliseconds) ;;
         *:--log-format) values=(legacy logfmt json) ;;
         *:--admin-without-password) values=(metrics all) ;;

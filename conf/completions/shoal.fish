@@ -232,7 +232,6 @@ complete -c shoal -n $node -l cluster-view -x -a 'standalone cluster'
 complete -c shoal -n $node -l cluster-client-port -r
 complete -c shoal -n $node -l ack -r
 complete -c shoal -n $node -l read-from -x -a 'primary local'
-complete -c shoal -n $node -l pipeline-order -x -a 'keys all'
 complete -c shoal -n $node -l sharded -r
 complete -c shoal -n $node -l region-auto -x -a 'yes no'
 complete -c shoal -n $node -l region-max-size -r

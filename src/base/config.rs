@@ -341,13 +341,6 @@ impl Config {
         self.named_caches().overriding(all, |cache| cache.reads_locally) & !self.acknowledged_at_once()
     }
 
-    /// The databases with `pipeline-order all`, likewise.
-    #[doc(hidden)]
-    pub fn ordering_all_writes(&self) -> u64 {
-        let all = if self.choice(id::PIPELINE_ORDER) == "all" { u64::MAX } else { 0 };
-        self.named_caches().overriding(all, |cache| cache.orders_all_writes)
-    }
-
     /// The databases with `compression yes`, likewise.
     #[doc(hidden)]
     pub fn compressing(&self) -> u64 {

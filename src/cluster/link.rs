@@ -69,6 +69,7 @@ use pieces::Pieces;
 use queue::Fetched;
 use resume::Resume;
 use route::Probe;
+use shoal_base::process::uptime_ns;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -508,10 +509,11 @@ impl Link {
                 frame::REPLY => shared.complete(frame.id, Ok(frame.payload)),
                 frame::REFUSAL => shared.complete(frame.id, Err(CallError::Refused(frame.payload))),
                 frame::LOST => shared.complete(frame.id, Err(CallError::Unknown(Arc::new(LinkError::Lost)))),
-                frame::PING => shared.append_own(frame::PONG, 0),
+                frame::PING => shared.append_own(frame::PONG, frame.id),
+                frame::PONG if frame.id != 0 => shared.note_round_trip(uptime_ns().saturating_sub(frame.id)),
                 frame::RECEIVED => self.resume.note_receipt(frame.id),
                 ..FIRST_OWN_KIND | frame::BUNDLE => return Ok(Some(frame)),
-                // A PONG, or a frame kind of a later version.
+                // Any other PONG, or a frame kind of a later version.
                 _ => {}
             }
         }
@@ -540,8 +542,10 @@ impl Link {
                 return Poll::Ready(());
             }
             // A peer that is busy sending a long frame hears nothing else from this side in the meantime.
-            if !(self.heard && self.wrote) && self.sender.backlog() == 0 {
-                self.sender.shared().append_own(frame::PING, 0);
+            if !(self.heard && self.wrote && self.sender.round_trip_ns().is_some())
+                && self.sender.backlog() == 0
+            {
+                self.sender.shared().append_own(frame::PING, uptime_ns());
                 // The ping is sent in another turn.
                 cx.waker().wake_by_ref();
             }

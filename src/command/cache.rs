@@ -223,7 +223,7 @@ fn help(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         "SET <name> [<setting>=<value> ...]",
         "    Create a cache, or change some of its settings: db, maxmemory, policy, ttl, sliding, ack,",
         "    sharded, replicated, tombstone, stale, keys, port, memcached-port, state-server-port,",
-        "    read-from, pipeline-order, compression, upstream and upstream-*.",
+        "    read-from, compression, upstream and upstream-*.",
         "LIST",
         "    Return the names of all caches.",
         "INFO <name>",

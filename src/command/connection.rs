@@ -43,6 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Returns the given string.",
     ),
     command("select", 2, Group::Connection, select)
+        .fact(Fact::SetsRequester)
         .fact(Fact::AheadOfProxied)
         .fact(Fact::Selects)
         .flags(PLAIN.or(flag::ALLOW_BUSY))

@@ -29,7 +29,7 @@ const RANDOM: &[&str] = &["nondeterministic_output"];
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    command("hdel", -3, Group::Hash, hdel).fact(Fact::Releases).exports(ForFollowers::AsItIs)
+    command("hdel", -3, Group::Hash, hdel).exports(ForFollowers::AsItIs)
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(N)")

@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "source destination [DB destination-db] [REPLACE]",
             "Copies the value of a key to a new key.",
         ),
-    row("del", -2, del).fact(Fact::Releases).fact(Fact::FitsItems)
+    row("del", -2, del).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(flag::WRITE)
         .keys(spec::DELETE_ALL)
@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key",
         "Determines the type of value stored at a key.",
     ),
-    row("unlink", -2, unlink).fact(Fact::Releases).fact(Fact::FitsItems)
+    row("unlink", -2, unlink).fact(Fact::FitsItems)
         .spread(Spread::Keys(1, Merge::Sum))
         .flags(WRITE)
         .keys(spec::DELETE_ALL)

@@ -24,7 +24,7 @@ use shoal_protocol::resp::{Args, Output};
 
 const READ: Flags = flags([flag::READONLY, flag::FAST]);
 const SLOW_READ: Flags = flag::READONLY;
-const PUSH: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST, flag::SIGNAL]);
+const PUSH: Flags = flags([flag::WRITE, flag::DENYOOM, flag::FAST]);
 const POP: Flags = flags([flag::WRITE, flag::FAST]);
 const GROW: Flags = flags([flag::WRITE, flag::DENYOOM]);
 const REMOVE: Flags = flag::WRITE;

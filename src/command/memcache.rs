@@ -12,6 +12,7 @@
 mod admin;
 mod admit;
 mod binary;
+pub(super) mod combined;
 mod delayed;
 mod disabled;
 mod dump;
@@ -26,11 +27,11 @@ mod upstream;
 mod warm;
 
 use crate::config::features::Features;
-use crate::engine::admit::memory::holds_item;
+use crate::engine::admit::memory::{holds_item, make_room};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Located, Routed};
 use crate::engine::place::{is_late, is_misrouted};
-use crate::engine::place::{leased, locked, waves};
+use crate::engine::place::{leased, locked};
 use crate::engine::record::memcached_errors;
 use crate::engine::run::blocking::behind;
 use crate::engine::settle;
@@ -54,6 +55,9 @@ pub(crate) const MEMCACHED_VERSION: &str = "1.6.45";
 
 /// Size of the output in bytes at which it is sent before processing continues.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
+
+/// The partition of a request's key, if a transaction holds it and has found memory for the request (`combined.rs`).
+type Lent<'k, 's> = Option<&'k mut Keys<'s>>;
 
 /// The progress of a request that could not be completed yet.
 #[derive(Default)]
@@ -90,38 +94,28 @@ pub fn call(context: &mut RequestContext, request: &Request, raw: &[u8], progres
         say(context.out, request.noreply(), Fault::FlushRefused.line());
         return Flow::Next;
     }
-    // Counters and listings include forwarded requests once these are answered.
-    let reports = matches!(request, Request::Stats(_) | Request::Dump { .. });
-    if reports && !context.client.pipeline.forwarded.is_empty() {
-        return Flow::Contended;
-    }
     if features.any(Features::PROXY)
         && let Some(flow) = upstream::text(context, request, raw, progress)
-    {
-        return flow;
-    }
-    if let Request::FlushAll { delay, noreply } = *request
-        && let Some(flow) = forward::flush_all(context, delay, raw, noreply)
     {
         return flow;
     }
     if let Some(flow) = forward::text(context, request, raw, progress) {
         return flow;
     }
-    if context.client.would_overtake(context.state)
-        || features.any(Features::MEMORY)
-            && matches!(request, Request::Store { .. } | Request::MetaSet { .. })
-            && holds_item(context)
+    if features.any(Features::MEMORY)
+        && matches!(request, Request::Store { .. } | Request::MetaSet { .. })
+        && holds_item(context)
     {
         return Flow::Contended;
     }
-    let flow = if needs_confirmation(context) && !reports {
+    let flow = if needs_confirmation(context) && !matches!(request, Request::Stats(_) | Request::Dump { .. })
+    {
         unconfirmed::text(context, request, raw, progress, |context, progress| {
-            let flow = run(context, request, progress);
+            let flow = run(context, None, request, progress);
             warm::end_text(context, request, flow)
         })
     } else {
-        let flow = run(context, request, progress);
+        let flow = run(context, None, request, progress);
         warm::end_text(context, request, flow)
     };
     ran(context, flow)
@@ -147,36 +141,27 @@ pub(crate) fn call_binary(
         binary::decline(context, frame, Status::AuthFailure);
         return Flow::Next;
     }
-    if !context.client.pipeline.forwarded.is_empty() && matches!(frame.request, BinaryRequest::Stats { .. }) {
-        return Flow::Contended;
-    }
     if features.any(Features::PROXY)
         && let Some(flow) = upstream::binary(context, frame, raw)
     {
         return flow;
     }
-    if let BinaryRequest::FlushAll { exptime } = frame.request
-        && let Some(flow) = forward::flush_all(context, exptime.into(), raw, false)
-    {
+    if let Some(flow) = forward::binary(context, frame, raw) {
         return flow;
     }
-    if forward::binary(context, frame, raw) {
-        return Flow::Next;
-    }
-    if context.client.would_overtake(context.state)
-        || features.any(Features::MEMORY)
-            && matches!(frame.request, BinaryRequest::Store { .. })
-            && holds_item(context)
+    if features.any(Features::MEMORY)
+        && matches!(frame.request, BinaryRequest::Store { .. })
+        && holds_item(context)
     {
         return Flow::Contended;
     }
     let flow = if needs_confirmation(context) {
         unconfirmed::binary(context, frame, raw, |context| {
-            let flow = binary::run(context, frame, progress);
+            let flow = binary::run(context, None, frame, progress);
             warm::end_binary(context, frame, flow)
         })
     } else {
-        let flow = binary::run(context, frame, progress);
+        let flow = binary::run(context, None, frame, progress);
         warm::end_binary(context, frame, flow)
     };
     ran(context, flow)
@@ -196,8 +181,7 @@ fn is_full(context: &RequestContext) -> bool {
     let holds_memory = crate::memory::is_pressed()
         && (context.out.len() > crate::memory::SMALL_REPLY_BYTES
             || crate::memory::is_short() && !context.client.conditions.waits.is_empty());
-    let has_all_waves = context.client.pipeline.waves.last >= waves::items::MAX_WAVES;
-    (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory || has_all_waves) && !context.client.is_peer()
+    (context.out.len() >= MAX_OUTPUT_BYTES || holds_memory) && !context.client.is_peer()
 }
 
 fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
@@ -205,6 +189,12 @@ fn ran(context: &mut RequestContext, flow: Flow) -> Flow {
         context.stats.memcache.add(Count::Requests);
     }
     flow
+}
+
+/// Whether there is memory for a new item, which it may evict others for.
+#[inline]
+fn has_room(context: &mut RequestContext, lent: &Lent) -> bool {
+    lent.is_some() || make_room(context)
 }
 
 /// Whether a request may modify data.
@@ -225,11 +215,16 @@ fn writes(request: &Request) -> bool {
     }
 }
 
-fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress) -> Flow {
+fn run<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
+    request: &Request,
+    progress: &mut Progress,
+) -> Flow {
     match *request {
-        Request::Get { keys, with_cas } => get::get(context, keys, with_cas, None, progress),
+        Request::Get { keys, with_cas } => get::get(context, lent, keys, with_cas, None, progress),
         Request::Gat { exptime, keys, with_cas } => {
-            get::get(context, keys, with_cas, Some(exptime), progress)
+            get::get(context, lent, keys, with_cas, Some(exptime), progress)
         }
         Request::Store { store, data } => {
             let storing = Storing {
@@ -242,35 +237,39 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
                 invalidate: false,
                 vivify: false,
             };
-            item::store(context, store.key, &storing, |out, stored| {
+            item::store(context, lent, store.key, &storing, |out, stored| {
                 let line = stored.map_or_else(Fault::line, |stored| line(stored.outcome));
                 say(out, store.noreply, line);
             })
         }
         Request::Arith { key, delta, decr, noreply } => {
-            on_key(context, key, Access::Update, |keys, out| match item::count(keys, key, delta, decr, 0) {
-                Err(fault) => say(out, noreply, fault.line()),
-                Ok(Err(why)) => {
-                    item::note_uncounted(keys.stats(), why, decr);
-                    say(out, noreply, write::NOT_FOUND);
+            on_key(context, lent, key, Access::Update, |keys, out| {
+                match item::count(keys, key, delta, decr, 0) {
+                    Err(fault) => say(out, noreply, fault.line()),
+                    Ok(Err(why)) => {
+                        item::note_uncounted(keys.stats(), why, decr);
+                        say(out, noreply, write::NOT_FOUND);
+                    }
+                    Ok(Ok(_)) if noreply => {}
+                    Ok(Ok(sum)) => write::number(out, sum),
                 }
-                Ok(Ok(_)) if noreply => {}
-                Ok(Ok(sum)) => write::number(out, sum),
             })
         }
-        Request::Touch { key, exptime, noreply } => on_key(context, key, Access::Update, |keys, out| {
-            let touched = item::touch(keys, key, exptime);
-            say(out, noreply, if touched { write::TOUCHED } else { write::NOT_FOUND });
-        }),
-        Request::Delete { key, noreply } => on_key(context, key, Access::Delete, |keys, out| {
+        Request::Touch { key, exptime, noreply } => {
+            on_key(context, lent, key, Access::Update, |keys, out| {
+                let touched = item::touch(keys, key, exptime);
+                say(out, noreply, if touched { write::TOUCHED } else { write::NOT_FOUND });
+            })
+        }
+        Request::Delete { key, noreply } => on_key(context, lent, key, Access::Delete, |keys, out| {
             let deleted = item::delete(keys, key, "delete");
             say(out, noreply, if deleted { write::DELETED } else { write::NOT_FOUND });
         }),
-        Request::MetaGet(ref meta) => meta::get(context, meta),
-        Request::MetaSet { ref meta, verb, data } => meta::set(context, meta, verb, data),
-        Request::MetaDelete(ref meta) => meta::delete(context, meta),
-        Request::MetaArith { ref meta, decr } => meta::arith(context, meta, decr),
-        Request::MetaDebug(ref key) => meta::debug(context, key),
+        Request::MetaGet(ref meta) => meta::get(context, lent, meta),
+        Request::MetaSet { ref meta, verb, data } => meta::set(context, lent, meta, verb, data),
+        Request::MetaDelete(ref meta) => meta::delete(context, lent, meta),
+        Request::MetaArith { ref meta, decr } => meta::arith(context, lent, meta, decr),
+        Request::MetaDebug(ref key) => meta::debug(context, lent, key),
         Request::TooLarge { ref key, evict, noreply } => too_large(context, key, evict, noreply),
         Request::Dump { format, has_items } => dump::keys(context, format, has_items, progress),
         Request::Stats(words) => stats::stats(context, Form::Text, words, progress),
@@ -289,30 +288,46 @@ fn run(context: &mut RequestContext, request: &Request, progress: &mut Progress)
 #[inline]
 fn on_key<'s>(
     context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
     key: &[u8],
     access: Access,
     work: impl FnOnce(&mut Keys<'s>, &mut Output),
 ) -> Flow {
+    let (is_lent, mut own) = (lent.is_some(), None);
+    let keys = match lent {
+        Some(keys) => keys,
+        None => match enter(context, key, access) {
+            Ok(keys) => own.insert(keys),
+            Err(flow) => return flow,
+        },
+    };
+    if let Some(flow) = use_item(context, keys, key, 0, access, work) {
+        return flow;
+    }
+    keys.note_states();
+    if !is_lent {
+        if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
+            keys.note_read(context.client, key, Args::new(&[], &[]));
+        }
+        settle::unlock(context, keys);
+    }
+    Flow::Next
+}
+
+/// Enters the partition of `key`, unless the request has to wait.
+#[inline(always)]
+fn enter<'s>(context: &mut RequestContext<'s, '_>, key: &[u8], access: Access) -> Result<Keys<'s>, Flow> {
     let stamp = context.state.keyspace.sharding_stamp();
     let located = locate(context, key, stamp);
     let guard = context.state.keyspace.try_enter(located.partition);
     let Some(guard) = guard.filter(|_| context.state.keyspace.sharding_stamp() == stamp) else {
-        return Flow::Contended;
+        return Err(Flow::Contended);
     };
     let held = Held::inline([(located.partition, guard)]);
-    if let Some(flow) = obstacle(context, key, access, false, &held, 0) {
-        return flow;
+    match obstacle(context, key, access, false, &held, 0) {
+        Some(flow) => Err(flow),
+        None => Ok(context.keys(held, Routed::inline([located]))),
     }
-    let mut keys = context.keys(held, Routed::inline([located]));
-    if let Some(flow) = use_item(context, &mut keys, key, 0, access, work) {
-        return flow;
-    }
-    keys.note_states();
-    if context.client.is_peer() && context.out.len() > Output::SHARE_MIN {
-        keys.note_read(context.client, key, Args::new(&[], &[]));
-    }
-    settle::unlock(context, &mut keys);
-    Flow::Next
 }
 
 /// Where `key` lies under the sharding with this `stamp`.
@@ -417,7 +432,7 @@ fn too_large(context: &mut RequestContext, key: &WireKey, evict: bool, noreply: 
 /// locked.
 fn refuse_large(context: &mut RequestContext, key: &[u8], evict: bool) -> bool {
     let discard = |keys: &mut Keys, _: &mut Output| warm::discard_refused(keys, key);
-    if evict && on_key(context, key, Access::Replace, discard) != Flow::Next {
+    if evict && on_key(context, None, key, Access::Replace, discard) != Flow::Next {
         return false;
     }
     context.stats.memcache.add(Count::StoreTooLarge);

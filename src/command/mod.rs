@@ -29,6 +29,8 @@ pub(crate) mod string;
 pub(crate) mod tag;
 pub mod transaction;
 
+pub(crate) use memcache::combined::COMMANDS as ITEM_COMMANDS;
+
 /// The command families with their rows.
 pub(crate) const FAMILIES: &[&[crate::engine::table::command::Command]] = &[
     server::acl::COMMANDS,

@@ -20,8 +20,7 @@ use serde_bytes::ByteBuf;
 use shoal_protocol::resp::{Args, Output};
 
 const SUBSCRIBE: Flags = flags([flag::PUBSUB, flag::NOSCRIPT, flag::LOADING, flag::STALE]);
-const PUBLISH: Flags =
-    flags([flag::PUBSUB, flag::LOADING, flag::STALE, flag::FAST, flag::MAY_REPLICATE, flag::SIGNAL]);
+const PUBLISH: Flags = flags([flag::PUBSUB, flag::LOADING, flag::STALE, flag::FAST, flag::MAY_REPLICATE]);
 const INSPECT: Flags = flags([flag::PUBSUB, flag::LOADING, flag::STALE]);
 
 /// Shard channels belong to slots like keys, but are not keys.

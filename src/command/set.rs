@@ -83,7 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .history(&[("2.6.0", "Added the optional `count` argument.")])
         .doc("1.0.0", "key [count]", "Get one or multiple random members from a set."),
-    command("srem", -3, Group::Set, srem).fact(Fact::Releases).edits(Edit::Members)
+    command("srem", -3, Group::Set, srem).edits(Edit::Members)
         .flags(REMOVE)
         .keys(spec::DELETE)
         .complexity("O(N)")

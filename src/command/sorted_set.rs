@@ -35,7 +35,7 @@ const fn row(name: &'static str, arity: i32, run: crate::engine::table::command:
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
     row("zadd", -4, zadd).in_resp3(&ReplyShape::Double).inspect(&ADDS).edits(Edit::Members)
-        .flags(WRITE.or(flag::SIGNAL))
+        .flags(WRITE)
         .keys(spec::UPDATE)
         .complexity("O(log(N))")
         .history(&[
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "key member [WITHSCORE]",
             "Returns the index of a member in a sorted set ordered by ascending scores.",
         ),
-    row("zrem", -3, zrem).fact(Fact::Releases).edits(Edit::Members)
+    row("zrem", -3, zrem).edits(Edit::Members)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::DELETE)
         .complexity("O(M*log(N))")

@@ -34,7 +34,7 @@ const ADDS: Inspect = Inspect::sparing(spares);
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
     command("xadd", -5, Group::Stream, xadd).exports(ForFollowers::Told).edits(Edit::Recorded).inspect(&ADDS)
-        .flags(WRITE.or(flag::SIGNAL))
+        .flags(WRITE)
         .keys(spec::UPDATE)
         .tips(&["nondeterministic_output"])
         .history(&[

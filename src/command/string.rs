@@ -41,12 +41,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key value",
         "Appends a string to the value of a key. Creates the key if it doesn't exist.",
     ),
-    command("delex", -2, Group::String, delex).fact(Fact::Releases).inspect(&options::OF_DELEX).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
+    command("delex", -2, Group::String, delex).inspect(&options::OF_DELEX).flags(flags([flag::WRITE, flag::FAST])).keys(spec::DELEX).doc(
         "8.4.0",
         "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         "Deletes a key if its string value or the value's digest meets a condition.",
     ),
-    command("delifeq", 3, Group::String, delifeq).fact(Fact::Releases)
+    command("delifeq", 3, Group::String, delifeq)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::REMOVE)
         .doc("9.0.0", "key value", "Deletes a key if its string value equals the given one."),
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key",
         "Returns the string value of a key.",
     ),
-    command("getdel", 2, Group::String, getdel).fact(Fact::Releases).fact(Fact::LooksFirst)
+    command("getdel", 2, Group::String, getdel).fact(Fact::LooksFirst)
         .flags(flags([flag::WRITE, flag::FAST]))
         .keys(spec::ACCESS_DELETE)
         .doc("6.2.0", "key", "Returns the string value of a key after deleting the key."),

@@ -32,7 +32,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("tag.del", -3, walk::at_once)
         .inspect(&Inspect { walk: Some(tag_del), ..Inspect::NONE })
         .fact(Fact::Sliced)
-        .fact(Fact::Releases)
         .spread(Spread::Partitions(Merge::Sum))
         .flags(flags([flag::WRITE, flag::WHOLE, flag::BY_RESULT]))
         .complexity("O(N) where N is the number of keys with the tags")
@@ -45,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .doc(SINCE, "key", "Returns the tags of a key."),
     row("tag.keys", -3, tag_keys)
         .spread(Spread::Partitions(Merge::Concat))
-        .flags(SEARCH)
+        .flags(SEARCH.or(flag::ATOMIC))
         .tips(&["nondeterministic_output_order"])
         .complexity("O(N) where N is the number of keys with the tags")
         .doc(SINCE, "<ANY | ALL> tag [tag ...]", "Returns the keys that have any or all of some tags."),

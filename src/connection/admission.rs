@@ -121,6 +121,8 @@ impl Connection {
         }
         let input = if lent.is_empty() { &self.input } else { lent };
         let Some(weight) = window::weigh(input, read) else { return true };
+        let weight =
+            if self.client.pipeline.mix.has_only_reads() { weight } else { window::with_writes(weight) };
         admission.advance();
         let window = &mut *admission.window.borrow_mut();
         let has_room = window.has_room() && admission.line.borrow().is_empty();

@@ -9,6 +9,7 @@ use crate::broadcast::settings;
 use crate::config::id;
 use crate::engine::admit::cut_off;
 use crate::engine::client::{Ending, ReplyMode};
+use crate::engine::memcache::has_won;
 use crate::engine::place::forwarded::{Forwarded, Target};
 use crate::engine::place::upstream::Proxied;
 use crate::engine::record;
@@ -78,7 +79,7 @@ impl Connection {
             self.await_releases(until).await;
         }
         let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
-        // Reads that this node cannot confirm are forwarded in a further round.
+        // Reads that are outdated, or that this node cannot confirm, are forwarded in a further round.
         loop {
             if !self.may_block_elsewhere() {
                 erased(self.confirm(None, &mut until)).await;
@@ -212,6 +213,9 @@ impl Connection {
             patience::await_until(&self.worker.state.cluster, *until, arriving).await
         };
         if arrived == Some(true) && !answered.has_lapsed {
+            if answered.cut.is_some() {
+                return self.revise(answered, None, true);
+            }
             self.client.unconfirmed.clear();
             return routing::insert(answered, &mut self.client, &mut self.output);
         }
@@ -225,16 +229,19 @@ impl Connection {
             Some(false) if is_alone && waits.has_receipts() => UNDELETED,
             Some(_) => routing::UNKNOWN,
         };
-        self.revise(answered, unlogged.as_ref().map_or(unknown, String::as_bytes), may_ask);
+        self.revise(answered, Some(unlogged.as_ref().map_or(unknown, String::as_bytes)), may_ask);
         cut_off::let_go(&self.worker.state, &mut self.client);
     }
 
-    /// Replaces the replies that could not be confirmed: changes get the error `unknown`, and reads are forwarded if
-    /// there is still time to ask.
+    /// Replaces the replies that are outdated, or that could not be confirmed if there is an error `unknown`. Changes get that, and
+    /// reads are forwarded if there is still time to ask.
     #[cold]
-    fn revise(&mut self, answered: Answered, unknown: &[u8], may_ask: bool) {
+    fn revise(&mut self, answered: Answered, unknown: Option<&[u8]>, may_ask: bool) {
+        let needs_locks = answered.cut.is_none_or(|cut| cut.needs_locks);
         let unconfirmed = std::mem::take(&mut self.client.unconfirmed);
-        let revised = unconfirmed.revise(&self.worker.state, &self.output, answered);
+        let revised = unconfirmed.revise(&self.worker.state, &self.output, answered, unknown.is_none());
+        let are_confirmed = unknown.is_none();
+        let unknown = unknown.unwrap_or(routing::UNKNOWN);
         let written = self.output.take_bytes();
         // No reply that is half sent may be cut off.
         let sent = revised.first().map_or(0, |(place, _)| place.start);
@@ -249,13 +256,17 @@ impl Connection {
                     self.output.raw(&reply);
                     false
                 }
-                // No other node can have changed what was read.
-                Revised::Again(_) if !self.worker.state.cluster.is_on() => {
+                // No other node can have changed what was read. And a second read of a stale item would leave nobody to refresh it.
+                Revised::Again(_)
+                    if !self.worker.state.cluster.is_on()
+                        || (are_confirmed && has_won(&written[place.clone()])) =>
+                {
                     self.output.raw(&written[place]);
                     false
                 }
                 Revised::Again(request) if may_ask => {
                     self.client.pipeline.forwarded.push(Forwarded { mark: self.output.mark(), ..*request });
+                    self.client.pipeline.order.needs_locks = needs_locks;
                     false
                 }
                 Revised::Again(request) => {

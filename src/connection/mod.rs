@@ -294,6 +294,8 @@ impl Connection {
         } else {
             connection.client.stopwatch.start(batches.noticed_ns());
         }
+        // New input has to follow all transactions that have their place by now.
+        connection.client.request.horizon = None;
         connection.is_joined = true;
         batches.join(Rc::clone(this));
         Poll::Pending

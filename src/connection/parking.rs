@@ -104,7 +104,7 @@ impl Parking {
         let has_forwarded = !own.client.pipeline.forwarded.is_empty();
         let parked = parked.insert(Parked {
             connection: Rc::clone(connection),
-            flight: has_forwarded.then(|| Flight::begin(&worker, &own.client)),
+            flight: has_forwarded.then(|| Flight::begin(&worker, &mut own.client)),
             version: own.client.pipeline.routed_under,
             sweeps: self.sweeps.get(),
         });
@@ -214,7 +214,7 @@ impl Parking {
 
 impl Connection {
     /// Whether all that its replies wait for can be polled, and nothing is left to do afterwards but to send them.
-    fn may_park(&self) -> bool {
+    fn may_park(&mut self) -> bool {
         let (client, conditions) = (&self.client, &self.client.conditions);
         self.after == Turn::Done
             && !self.was_parked
@@ -228,7 +228,7 @@ impl Connection {
             && conditions.messages.is_none()
             && client.tracking.is_none()
             && !conditions.lease.is_due
-            && (client.pipeline.forwarded.is_empty() || Flight::takes(&self.worker, client))
+            && (client.pipeline.forwarded.is_empty() || Flight::takes(&self.worker, &mut self.client))
     }
 
     /// Ready with true once its replies can be completed and sent, and with false if something has failed.

@@ -163,9 +163,8 @@ fn check(
     }
     if is_full || features.any(Features::QUOTAS) {
         let admitted = memory::admit(context, command, args, is_full);
-        // Earlier requests of the pipeline that are still waiting for their wave may free memory here, so retry after
-        // them.
-        if admitted.is_err() && context.client.pipeline.waves.last > 0 {
+        // Earlier requests of the pipeline that are deferred may free memory here, so retry after them.
+        if admitted.is_err() && context.client.pipeline.order.has_local_part {
             return Err(Stop::Hold(Flow::Contended));
         }
         admitted?;

@@ -423,15 +423,4 @@ impl Client {
             }
         }
     }
-
-    /// Whether a request that is to run here might overtake a forwarded one. Call this after reading the roles of the
-    /// request's partitions, so that a change of the map in between is noticed.
-    #[inline]
-    pub(crate) fn would_overtake(&self, state: &State) -> bool {
-        let is_outdated = || {
-            self.pipeline.routed_under != state.cluster.version()
-                || !state.keyspace.is_sharded_as(&self.pipeline.sharding)
-        };
-        self.pipeline.has_local_part || !self.pipeline.forwarded.is_empty() && is_outdated()
-    }
 }

@@ -4,46 +4,23 @@ pub(crate) mod page;
 
 use super::place::forwarded::{Form, Part, Target};
 use super::record;
-use super::table::footprint::Footprint;
+use super::record::report::Report;
+use super::table::{self, Row};
 use crate::config::id;
 use crate::engine::place::forwarded;
-use crate::state::{State, unix_ms};
-use crate::text::number::parse_i64;
-use shoal_protocol::memcache::binary::{self, Frame};
-use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb, expires_at};
+use crate::state::State;
+use shoal_protocol::memcache::binary;
+use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb};
 use shoal_protocol::resp::OwnedArgs;
 use shoal_protocol::resp::{Args, Span};
 use smallvec::SmallVec;
 
+/// Precedes a reply that a transaction has given, to tell it from the errors that may replace any command's.
+pub(crate) const ANSWERED: &[u8] = b"+";
+
 /// The limits that requests are parsed with.
 pub(crate) fn configured_limits(state: &State) -> Limits {
     Limits { max_item: state.config.size(id::MEMCACHED_MAX_ITEM_SIZE), ..Limits::default() }
-}
-
-/// Appends the footprints of a request of the text protocol.
-pub(crate) fn footprints(request: &Request, all: &mut Vec<Footprint>) {
-    match *request {
-        Request::Get { keys, .. } | Request::Gat { keys, .. } => all.extend(keys.map(Footprint::of_key)),
-        _ => all.push(request.key(&mut KeyScratch::default()).map_or(Footprint::All, Footprint::of_key)),
-    }
-}
-
-/// The footprint of a request of the binary protocol.
-pub(crate) fn binary_footprint(frame: &Frame) -> Footprint {
-    frame.request.key().map_or(Footprint::All, Footprint::of_key)
-}
-
-/// Appends the footprints of the request of either protocol that is in `raw`.
-pub(crate) fn footprints_of_bytes(state: &State, raw: &[u8], all: &mut Vec<Footprint>) {
-    let limits = configured_limits(state);
-    if raw.first() == Some(&binary::MAGIC) {
-        let parsed = binary::RequestParser::new().parse(raw, &limits).ok().flatten();
-        all.push(parsed.map_or(Footprint::All, |(frame, _)| binary_footprint(&frame)));
-    } else if let Ok(Some((request, _))) = RequestParser::new().parse(raw, &limits) {
-        footprints(&request, all);
-    } else {
-        all.push(Footprint::All);
-    }
 }
 
 /// Calls `visit` with each key of the request of either protocol that is in `raw`.
@@ -63,47 +40,35 @@ pub(crate) fn each_key(state: &State, raw: &[u8], mut visit: impl FnMut(&[u8])) 
     }
 }
 
-/// The opcodes of `delete` in the binary protocol, and of its quiet form.
-pub(crate) const DELETE: [u8; 2] = [0x04, 0x14];
-const BINARY_HEADER_BYTES: usize = 24;
-
-/// Whether the request of either protocol that is in `raw` deletes its item, as an expiry that has passed does too.
-pub(crate) fn is_deletion(raw: &[u8]) -> bool {
-    let exptime = match raw {
-        [binary::MAGIC, opcode, ..] if DELETE.contains(opcode) => return true,
-        // The expiry is the last four bytes of the extras, which have 8 bytes for a store and 4 for a touch.
-        [binary::MAGIC, _, _, _, extras @ (4 | 8), ..] => {
-            let bytes = raw.get(..BINARY_HEADER_BYTES + usize::from(*extras)).and_then(<[u8]>::last_chunk);
-            bytes.map(|bytes| u32::from_be_bytes(*bytes).into())
-        }
-        [binary::MAGIC, ..] => None,
-        _ => {
-            let line = &raw[..memchr::memchr(b'\n', raw).unwrap_or(raw.len())];
-            let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-            let word = match words.next().unwrap_or_default() {
-                b"delete" | b"md" => return true,
-                b"set" | b"add" | b"replace" | b"cas" => words.nth(2),
-                b"touch" => words.nth(1),
-                b"gat" | b"gats" => words.next(),
-                b"ms" | b"mg" | b"ma" => words.skip(1).find_map(|flag| flag.strip_prefix(b"T")),
-                _ => None,
-            };
-            word.and_then(parse_i64)
-        }
-    };
-    exptime.is_some_and(|exptime| {
-        // `expires_at` returns its argument unchanged only if that is a Unix time, and not a duration.
-        exptime < 0 || (expires_at(exptime, 1) == Some(exptime) && exptime <= unix_ms() / 1000)
-    })
+/// Whether `reply` tells its client that it has won the right to refresh a stale item. No other reader is told so.
+pub(crate) fn has_won(reply: &[u8]) -> bool {
+    let line = &reply[..memchr::memchr(b'\r', reply).unwrap_or(0)];
+    (line.starts_with(b"VA ") || line.starts_with(b"HD "))
+        && line.split(|byte| *byte == b' ').any(|word| word == b"W")
 }
 
-/// The part that forwards the read in `raw` to the nodes that serve its keys now.
-pub(crate) fn read_again(state: &State, raw: &[u8]) -> Option<Part> {
-    let mut keys = Vec::new();
-    footprints_of_bytes(state, raw, &mut keys);
-    let Footprint::Key(partition, _) = *keys.first()? else { return None };
-    let places = if keys.len() > 1 { (0..keys.len()).collect() } else { Vec::new() };
-    Some(Part { places, ..part(Target::Partition(partition), raw, true) })
+/// Whether requests may run as commands of a transaction. Warm mode would not know what they need from upstream.
+pub(crate) fn is_combinable(state: &State) -> bool {
+    !state.warm.is_on()
+}
+
+/// The command that runs `part` in a transaction; `None` unless it has exactly one key.
+pub(crate) fn as_command(state: &State, part: &Part) -> Option<(&'static Row, OwnedArgs)> {
+    let raw = &part.requests[0].as_args()[0];
+    // Any other read may give its item a version or a mark.
+    let row = table::of_item(raw.starts_with(b"get "));
+    let mut args = OwnedArgs::from_iter([row.command.name.as_bytes()]);
+    each_key(state, raw, |key| args.push(key));
+    args.push(raw);
+    (args.as_args().len() == 3).then_some((row, args))
+}
+
+/// The answer in the `reply` to [such a command](as_command). Its report is added to `report`.
+pub(crate) fn answer_in(mut reply: Vec<u8>, report: &mut Report) -> Option<Vec<u8>> {
+    let len = report.read(reply.strip_prefix(ANSWERED)?);
+    reply.drain(..ANSWERED.len());
+    reply.truncate(len);
+    Some(reply)
 }
 
 /// The part that sends the request in `raw` to `target`.
@@ -183,29 +148,17 @@ pub(crate) fn words_and_data<'r>(request: &binary::Request<'r>) -> (OwnedArgs, O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_testkit::memcache_binary::Packet;
 
     #[test]
-    fn only_the_expiry_of_a_write_makes_it_a_deletion() {
-        let deletions = "delete k|md k q|set k 0 -1 1|cas  k 0 2592001 1 7|touch k -1|gat -1 a b|mg k v T-1|ms k 1 T2592001";
-        let others = "set -1 0 0 1|set T-1 0 2592000 1|add k 0 4000000000 1|append k 0 -1 1|incr -1 1|mg T-1 v|ms k 2 T9|set";
-        for (lines, deletes) in [(deletions, true), (others, false)] {
-            for line in lines.split('|') {
-                assert_eq!(is_deletion(format!("{line}\r\n -1 T-1\r\n").as_bytes()), deletes, "{line}");
-            }
-        }
-        let past = 2_592_001_u32.to_be_bytes();
-        for (opcode, extras, deletes) in [
-            (0x04, vec![], true),
-            (0x1c, past.to_vec(), true),
-            (0x01, [[0; 4], past].concat(), true),
-            (0x01, [past, [0; 4]].concat(), false),
+    fn only_a_flag_tells_that_a_reader_has_won() {
+        for (reply, is_won) in [
+            ("VA 1 X W\r\n1\r\n", true),
+            ("HD W t3\r\n", true),
+            ("VA 3 kW X Z\r\n W \r\n", false),
+            ("VALUE W 0 1\r\n1\r\nEND\r\n", false),
+            ("", false),
         ] {
-            assert_eq!(
-                is_deletion(&Packet::request(opcode, &extras, b"k", &[]).bytes()),
-                deletes,
-                "{extras:?}"
-            );
+            assert_eq!(has_won(reply.as_bytes()), is_won, "{reply}");
         }
     }
 }

@@ -3,12 +3,11 @@
 //! A request whose keys are all served by one other node goes there unmodified. If several nodes serve the
 //! keys, reads that Redis defines key by key (MGET, EXISTS, ...) are split, and validated. Reads of the whole keyspace go
 //! to all serving nodes. Other requests for several nodes are
-//! [`distributed`] transactions. `waves.rs` decides when a request of a pipeline may go, and `way.rs` where.
+//! [`distributed`] transactions. `order.rs` decides when a request of a pipeline may go, and `way.rs` where.
 //!
 //! This module sends nothing: it leaves a [`Forwarded`] with the connection, which sends it, waits, and
 //! inserts the reply (`routing/mod.rs`).
 
-pub(crate) mod confined;
 mod copies;
 pub(crate) mod distributed;
 pub(crate) mod forwarded;
@@ -16,15 +15,14 @@ pub(crate) mod leased;
 pub(crate) mod locked;
 pub(crate) mod merge;
 pub(crate) mod messages;
+pub(crate) mod order;
 pub(crate) mod redirect;
 pub(crate) mod rounds;
 mod share;
 mod single;
-pub(crate) mod stages;
 mod transaction;
 pub(crate) mod upstream;
 pub(crate) mod watch;
-pub(crate) mod waves;
 mod way;
 mod whole;
 
@@ -47,12 +45,12 @@ use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Replication;
 use crate::state::replication::staging::is_worth_staging;
-use distributed::{Distributed, runs_script};
+use distributed::{Distributed, RequestKind, runs_script};
 use forwarded::{Forwarded, Part, Parts, Requester, Target, Validation};
 use messages::Placement;
+use order::{Commands, Grouping, When};
 use shoal_protocol::resp::Args;
 use smallvec::SmallVec;
-use waves::When;
 
 /// Capacity of the list of forwarded requests once it outgrows a quarter of this, which saves a reallocation.
 const USUAL_PIPELINE: usize = 16;
@@ -86,63 +84,71 @@ fn forward_in_turn(
     args: Args,
     held: &Held<'_>,
 ) -> Option<Flow> {
-    if row.command.flags.has(flag::PUBSUB) && !context.client.is_peer() {
+    let is_own = !context.client.is_peer();
+    if row.command.flags.has(flag::PUBSUB) && is_own {
         match messages::place(context, row) {
             Placement::Here => return None,
             Placement::Later => return Some(Flow::Contended),
             Placement::AsUsual => {}
         }
     }
-    let earlier_count = context.client.pipeline.forwarded.len();
-    // This check precedes the one for inert commands: MULTI has to wait too, so that EXEC finds all watches.
-    if earlier_count > 0 && context.client.pipeline.waves.waits_for_watch(row.command, held) {
+    let (when, grouping) =
+        if is_own { order_of(context, row, args, held) } else { (When::Now, Grouping::default()) };
+    if when == When::Afterwards {
         return Some(Flow::Contended);
     }
-    if earlier_count > 0 && held.is_empty() && waves::is_inert(row.command) {
-        return None;
-    }
-    let follows_others = earlier_count > 0 || waves::has_own_changes(context.client, held);
-    let when = if follows_others { waves::when(context, &[(row, args)], held) } else { When::Now };
-    let wave = match when {
-        When::Now => None,
-        When::InWave(wave) => Some(wave),
-        When::Distributed => {
-            push_distributed(context, Distributed::single(row, args));
-            return Some(Flow::Next);
-        }
-        When::Afterwards => return Some(Flow::Contended),
-    };
+    let earlier_count = context.client.pipeline.forwarded.len();
     // Send the earlier replies before a request blocks. They would be stuck behind it, and the client may need them to
     // do what unblocks it.
     if row.command.needs_attempts(args)
-        && !context.client.is_peer()
-        && (earlier_count > 0 || !context.out.is_empty() || context.client.conditions.messages.is_some())
+        && is_own
+        && (!context.out.is_empty() || context.client.conditions.messages.is_some())
     {
         return Some(Flow::Full);
     }
-    let had_local_part = context.client.pipeline.has_local_part;
-    let flow = single::place(context, row, args, held, wave.is_some());
-    let pushed = context.client.pipeline.forwarded.get(earlier_count);
-    // A distributed request has its wave already, and is shown to the monitors when it runs.
-    if pushed.is_some_and(|request| request.distributed.is_none()) {
-        context.client.pipeline.waves.has_wide |= held.len() > 1;
-        if let Some(wave) = wave {
-            context.client.pipeline.defer_last(wave, had_local_part);
+    let flow = single::place(context, row, args, held, when == When::Deferred);
+    // A distributed request is shown to the monitors when it runs.
+    if let Some(pushed) = context.client.pipeline.forwarded.get_mut(earlier_count)
+        && pushed.distributed.is_none()
+    {
+        if grouping != Grouping::default() {
+            pushed.grouping = grouping;
         }
         record::passed_on(context, row, args);
     }
-    if flow.is_none() && context.client.would_overtake(context.state) {
+    if flow.is_none()
+        && row.command.may_change()
+        && messages::follows_subscriber(context, [row.command].into_iter())
+    {
         context.client.request.reads_copy = false;
         return Some(Flow::Contended);
     }
-    if flow.is_none() && row.command.may_change() {
-        if messages::follows_subscriber(context, [row.command].into_iter()) {
-            context.client.request.reads_copy = false;
-            return Some(Flow::Contended);
-        }
-        waves::note_own_change(context, &[(row, args)], held);
-    }
     flow
+}
+
+/// When a command of this node's client may run, and with which others it may be sent.
+#[inline(always)]
+fn order_of(
+    context: &mut RequestContext,
+    row: &'static Row,
+    args: Args,
+    held: &Held<'_>,
+) -> (When, Grouping) {
+    if held.is_empty() {
+        return (order::when_keyless(context.client, row.command), Grouping::default());
+    }
+    if let [(only, _)] = **held
+        && order::is_alone(context.client)
+    {
+        // A request that has been blocked may be followed by input that has arrived since.
+        if row.command.flags.has(flag::BLOCKING) {
+            order::note_unconfirmed(context.client, Some(only));
+        }
+        return (When::Now, Grouping::default());
+    }
+    let commands = Commands { all: &[(row, args)], held, are_queued: false };
+    let grouping = commands.grouping(context.state, context.client.db);
+    (order::when(context, grouping, &commands), grouping)
 }
 
 /// Whether a request calls a script that would most likely be refused if it were forwarded: it has strayed lately, or this node
@@ -159,6 +165,11 @@ fn is_script_for_coordinator(context: &RequestContext, row: &Row, args: Args) ->
 pub(super) fn strayed(context: &mut RequestContext, request: Distributed) {
     let script = request.requests.iter().position(|(row, _)| runs_script(row.command));
     distribute(context, Distributed { shown: script.map_or(0, |at| at + 1), ..request });
+}
+
+/// Whether a read that turns out to need a distributed transaction has to wait for the reads that are forwarded before it.
+fn is_among_reads(client: &Client) -> bool {
+    !client.pipeline.forwarded.is_empty()
 }
 
 /// Has a request run as a distributed transaction at the node of its client.
@@ -275,7 +286,7 @@ pub(crate) fn pops(command: &Command) -> bool {
 fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let mut caller = Requester::of(context.client, context.out.proto);
     caller.holds = messages::holds_events(context, &parts);
-    context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
+    context.client.pipeline.order.has_local_part |= owes(&context.state.cluster, &parts);
     // Requests after a blocking one run once that is answered.
     context.client.pipeline.ends_batch |= parts.iter().any(|part| part.form.token().is_some());
     // End the batch before its answers take too much memory, or this node's replies, which stay until its end.
@@ -301,7 +312,7 @@ pub(crate) fn owes(cluster: &Cluster, parts: &[Part]) -> bool {
     })
 }
 
-/// Adds a distributed request to the connection's forwarded ones. It ends the present stage, or the batch.
+/// Adds a distributed request to the connection's forwarded ones. It ends the batch, unless it may be combined with what follows.
 fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
     // A blocking request is sent as attempts. `routing/blocking.rs` finds the partition of each, and decides whether
     // it needs a transaction, so the target here is a placeholder.
@@ -313,18 +324,17 @@ fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
         );
         return;
     }
+    let is_queued = distributed.kind == RequestKind::Transaction;
+    // Monitors are shown it when it runs, and the requests behind it at once.
     let is_combinable = !distributed.watches()
+        && !context.state.monitors.any()
         && distributed
             .requests
             .iter()
-            .all(|(row, args)| stages::is_combinable(context.state, row, args.as_args()));
-    let wave = context.client.pipeline.waves.last;
-    let forwarded = push(context, Parts::new(), Merge::Only);
-    forwarded.wave = wave;
-    forwarded.distributed = Some(Box::new(distributed));
-    // Later requests may depend on its result.
-    let goes_on = is_combinable && stages::begin_next(context);
-    context.client.pipeline.ends_batch |= !goes_on;
+            .all(|(row, args)| order::is_combinable(context.state, row, args.as_args(), is_queued));
+    push(context, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
+    context.client.pipeline.order.has_local_part = true;
+    context.client.pipeline.ends_batch |= !is_combinable;
 }
 
 /// Whether a command waits for all forwarded requests of its pipeline: INFO has to count them, ACL must not change their rights,
@@ -371,6 +381,6 @@ fn scatter(context: &mut RequestContext, command: &Command, args: Args) {
     for arg in common {
         parts.iter_mut().for_each(|part| part.requests[0].push(arg));
     }
-    let validation = Validation::of(context.state, count).filter(|_| !command.is(Fact::Watches));
+    let validation = Validation::of(count).filter(|_| !command.is(Fact::Watches));
     push(context, parts, merge).validation = validation;
 }

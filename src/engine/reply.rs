@@ -68,6 +68,11 @@ pub(crate) fn is_foreseeable(command: &Command, args: Args) -> bool {
     let is_whole = args.len() == 2 || matches!((args.get(2), args.get(3)), (Some(b"0"), Some(b"-1")));
     match command.group {
         Group::Bitmap | Group::Bloom => false,
+        // SET and the like return the old value only if they are asked to.
+        Group::String if command.flags.has(flag::DENYOOM) && !command.flags.has(flag::FAST) => {
+            args.from(2).iter().any(|arg| arg.eq_ignore_ascii_case(b"get"))
+        }
+        Group::String => true,
         _ => is_whole || most_elements(command, args).is_some(),
     }
 }

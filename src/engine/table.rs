@@ -3,16 +3,16 @@
 pub mod command;
 pub(crate) mod facts;
 pub(crate) mod first_db;
-pub(crate) mod footprint;
 pub(crate) mod inspect;
 pub(crate) mod needs;
+pub(crate) mod parts;
 pub(crate) mod rename;
 pub(crate) mod shape;
 pub mod spec;
 pub(crate) mod uses;
 
 use super::error::{CmdError, wrong_arity};
-use crate::command::FAMILIES;
+use crate::command::{FAMILIES, ITEM_COMMANDS};
 use command::{Command, flag};
 use facts::Fact;
 use shoal_protocol::resp::Args;
@@ -112,6 +112,25 @@ pub(crate) static FOREIGN: LazyLock<Row> = LazyLock::new(|| {
     // CLIENT LIST needs a number of the table. Calls are not counted under it.
     Row::new(&COMMAND, by_name(b"command").expect("it is in the table").id, Vec::new())
 });
+
+/// The rows that run requests of memcached in transactions. They are not in the table, and calls are not counted under their number.
+static ITEM_ROWS: LazyLock<[Row; 2]> =
+    LazyLock::new(|| ITEM_COMMANDS.each_ref().map(|command| Row::new(command, FOREIGN.id, Vec::new())));
+
+/// The row for a request of memcached.
+pub(crate) fn of_item(only_reads: bool) -> &'static Row {
+    &ITEM_ROWS[usize::from(!only_reads)]
+}
+
+/// [`find`] for a command that the coordinator of a transaction has sent.
+#[inline]
+pub(crate) fn find_sent(args: Args<'_>) -> Result<&'static Row, CmdError> {
+    let is_named = |row: &&Row| row.command.takes(args.len()) && args[0] == *row.command.name.as_bytes();
+    match find_any_count(args) {
+        Some(row) if row.command.takes(args.len()) => Ok(row),
+        _ => ITEM_ROWS.iter().find(is_named).ok_or_else(|| unknown(args)),
+    }
+}
 
 /// Number of rows, including subcommands.
 pub(crate) fn len() -> usize {

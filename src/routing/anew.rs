@@ -8,7 +8,7 @@ use super::pending::{PendingRequest, as_distributed};
 use crate::engine::place::forwarded::{Forwarded, Part, Parts, Target, by_primary};
 use crate::engine::scan;
 use crate::engine::table::command::Merge;
-use crate::engine::table::footprint::{part_changes, reach_of};
+use crate::engine::table::parts::{part_changes, reach_of};
 use crate::state::cluster::unknown::Cause;
 use crate::state::keyspace::partition::PartitionSet;
 use shoal_protocol::resp::OwnedArgs;
@@ -104,10 +104,10 @@ impl PendingRequest<'_> {
 
     /// This request with other `parts`, which are placed by the present sharding.
     pub(super) fn request_of(&self, parts: Parts) -> Forwarded {
-        let Forwarded { mark, merge, ref caller, .. } = *self.request;
+        let Forwarded { mark, merge, ref caller, is_counted, .. } = *self.request;
         let sharding = self.worker.state.keyspace.sharding();
         let flush = self.request.flush.clone();
-        Forwarded { sharding, flush, ..Forwarded::new(mark, parts, merge, caller.clone()) }
+        Forwarded { sharding, flush, is_counted, ..Forwarded::new(mark, parts, merge, caller.clone()) }
     }
 
     /// A pending request for another `request`, which shares the client, the deadline and the failure of this one.

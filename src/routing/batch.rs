@@ -1,42 +1,36 @@
-//! Gets the answers to the forwarded requests of one batch of a connection, wave by wave.
+//! Gets the answers to the forwarded requests of one batch of a connection, in their order (`stages.rs`).
 //!
 //! Replies usually leave at the end of the batch, which is short enough for answers that are not large. If large ones take too much
 //! memory, the batch waits until its client has read the first ones. Answers that arrive meanwhile may be dropped (`size.rs`).
 
-mod repeats;
+mod locked;
 
 use super::flight::Flight;
 use super::outcome::Failure;
 use super::pending::resend::Resender;
 use super::pending::validation;
-use super::run::{self, Numbers};
+use super::run::Numbers;
 use super::{
-    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
-    without_report,
+    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, multiget,
+    own_script, size, stages, without_report,
 };
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
 use crate::engine::admit::cut_off;
 use crate::engine::client::{Client, Ending};
-use crate::engine::place::distributed::{Distributed, runs_script};
+use crate::engine::memcache::has_won;
 use crate::engine::place::forwarded::{Form, Forwarded, Part};
-use crate::engine::place::stages;
-use crate::engine::place::waves::signal;
-use crate::engine::record::report::{Detail, Report};
+use crate::engine::record::report::{self, Report};
 use crate::engine::settle::messages;
-use crate::engine::settle::unconfirmed::Answered;
-use crate::engine::table::command::{Merge, flag};
-use crate::engine::table::footprint::{self, Footprint};
+use crate::engine::settle::unconfirmed::{Answered, Cut};
+use crate::engine::table::command::Merge;
 use crate::memory;
 use crate::state::State;
 use crate::state::clients::limits;
-use crate::state::cluster::unknown::Cause;
 use crate::transaction::Task;
-use crate::transaction::coordinator::Outcome;
 use crate::worker::tasks::erased;
 use crate::worker::{REQUEST_TIMEOUT, Worker, patience};
 use bytes::Bytes;
-use repeats::{Placed, Repeats};
 use shoal_protocol::resp::{Mark, OwnedArgs};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -49,6 +43,9 @@ use std::time::{Duration, Instant};
 
 /// How long early replies may hold up the later stages, for replicas or the log.
 const EARLY_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// So many reads may be repeated without locks after a validation has failed.
+const MAX_READS_WITHOUT_LOCKS: usize = 16;
 
 /// The way to a batch's client, before the batch has ended.
 pub(crate) trait Outlet {
@@ -69,6 +66,8 @@ struct Batch<'a> {
     queues: BTreeMap<usize, SmallVec<OwnedArgs, 1>>,
     /// `None` once early replies have failed. The end of the batch deals with the cause.
     outlet: Option<&'a mut dyn Outlet>,
+    /// The time before which the keys of validated reads must have last changed.
+    since_ns: u64,
     /// How many answers the outlet has taken.
     taken: usize,
     /// The length of the answers in memory, of those among them that the outlet has taken, and of those that have left.
@@ -93,22 +92,20 @@ pub(crate) async fn answer(
         client.ending = Ending::Now;
         return;
     }
+    let is_one_stage = flight.is_some() || stages::is_one(&mut client.pipeline);
+    if is_one_stage && flight.is_none() {
+        validation::begin(&worker.state, client);
+    }
+    let since_ns = client.pipeline.order.since_ns;
     let mut forwarded = client.pipeline.take();
     // Track before sending, as the keys may change right after they are read.
     track(&worker.state, &forwarded);
     let mut batch = Batch::new(worker, client, answered, until, &forwarded);
-    batch.outlet = outlet.map(|outlet| outlet as _);
-    let mut places: SmallVec<usize, 16> = (0..forwarded.len()).collect();
-    if forwarded.iter().all(|request| request.wave == 0) {
-        batch.answer_wave(&mut forwarded, &places, flight).await;
+    (batch.outlet, batch.since_ns) = (outlet.map(|outlet| outlet as _), since_ns);
+    if is_one_stage {
+        batch.answer_stage(&mut forwarded, 0, flight).await;
     } else {
-        places.sort_by_key(|place| forwarded[*place].wave);
-        forwarded.sort_by_key(|request| request.wave);
-        Box::pin(batch.answer_stages(&mut forwarded, &places)).await;
-        let mut placed: Vec<_> = places.into_iter().zip(forwarded).collect();
-        placed.sort_unstable_by_key(|(place, _)| *place);
-        forwarded = placed.into_iter().map(|(_, request)| request).collect();
-        batch.answered.unconfirmed.sort_unstable();
+        Box::pin(batch.answer_stages(&mut forwarded)).await;
     }
     batch.end(forwarded);
 }
@@ -120,7 +117,7 @@ pub(crate) fn answer_blocking<'a>(
     flight: Option<Box<Flight>>,
     until: &'a mut Instant,
 ) -> Task<'a, Box<Answered>> {
-    let is_alone = matches!(&*client.pipeline.forwarded, [Forwarded { wave: 0, distributed: None, parts, .. }] if parts.len() == 1);
+    let is_alone = matches!(&*client.pipeline.forwarded, [Forwarded { distributed: None, parts, .. }] if parts.len() == 1);
     if !is_alone || flight.is_some() {
         return Box::pin(async move {
             let mut answered = Box::<Answered>::default();
@@ -128,7 +125,7 @@ pub(crate) fn answer_blocking<'a>(
             answered
         });
     }
-    // The usual case: the request is alone, and has not been sent. It skips the code for waves, whose futures would
+    // The usual case: the request is alone, and has not been sent. It skips the code for stages, whose futures would
     // double the memory of a blocked client.
     Box::pin(async move {
         if !erased(crate::broadcast::settings::known(worker, client, *until)).await {
@@ -150,15 +147,6 @@ pub(crate) fn answer_blocking<'a>(
         batch.end(forwarded);
         answered
     })
-}
-
-/// What has become of a request that was sent.
-enum Answer {
-    Final(Bytes),
-    /// It is among the [`Repeats`], and its answer will have about so many `bytes`.
-    Later {
-        bytes: usize,
-    },
 }
 
 /// The state of the wait for one answer, from which [`Batch::conclude`] learns what the answer depends on.
@@ -198,6 +186,7 @@ impl<'a> Batch<'a> {
             until,
             queues: BTreeMap::new(),
             outlet: None,
+            since_ns: 0,
             taken: 0,
             bytes: 0,
             taken_bytes: 0,
@@ -207,25 +196,23 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Answers `requests` that are sorted by their waves, and have these `places`.
-    async fn answer_stages(&mut self, mut requests: &mut [Forwarded], places: &[usize]) {
+    /// Answers `requests` that cannot all be sent at once.
+    async fn answer_stages(&mut self, mut requests: &mut [Forwarded]) {
+        let (state, total) = (&*self.worker.state, requests.len());
         let mut setbacks = combined::Setbacks::default();
         while !requests.is_empty() {
-            let place = places.len() - requests.len();
+            let place = total - requests.len();
+            self.await_local_changes().await;
             if self.has_ended() {
                 return messages::skipped(self.client, &requests[0], place);
             }
-            let (state, places) = (&self.worker.state, &places[place..]);
             let version = state.cluster.version();
             if setbacks.allow(place, version)
                 && let Some(count) = combined::count(state, self.client, requests, place)
             {
-                self.await_local_changes().await;
-                let mut placed = Vec::from_iter(places.iter().copied().zip(&requests[..count]));
-                placed.sort_unstable_by_key(|(place, _)| *place);
-                if self.answer_combined(&placed).await {
+                if self.answer_combined(&requests[..count], place).await {
                     requests = &mut requests[count..];
-                    self.reply_early(place + count).await;
+                    self.end_transaction(place + count, requests).await;
                     continue;
                 }
                 // The attempt may have shown that a script uses undeclared keys, so that fewer belong together.
@@ -234,27 +221,28 @@ impl<'a> Batch<'a> {
                 }
                 setbacks.add(place..place + count, version);
             }
-            let len = stages::split(requests).next().map_or(0, <[_]>::len);
+            let len = stages::first_len(requests, self.client.pipeline.has_long_answers);
             let stage = requests.split_off_mut(..len).expect("they are among the requests");
-            let has_transaction = stage.iter().any(|request| request.distributed.is_some());
-            self.answer_stage(stage, places).await;
-            if has_transaction {
-                self.reply_early(place + len).await;
+            let is_transaction = stage[0].distributed.is_some() || stage[0].is_bulk_read();
+            if stage[0].is_bulk_read() {
+                self.answer_under_locks(&stage[0], place).await;
+            } else if stage[0].grouping.partition.is_none() && stages::is_wide_change(&stage[0]) {
+                Box::pin(self.answer_key_by_key(&stage[0], place)).await;
+            } else {
+                self.answer_stage(stage, place, None).await;
+            }
+            if is_transaction {
+                self.end_transaction(place + len, requests).await;
             }
         }
     }
 
-    async fn answer_stage(&mut self, requests: &mut [Forwarded], mut places: &[usize]) {
-        for wave in requests.chunk_by_mut(|one, next| one.wave == next.wave) {
-            if wave[0].wave > 0 {
-                self.await_local_changes().await;
-            }
-            if self.has_ended() {
-                messages::skipped(self.client, &wave[0], places[0]);
-            } else {
-                self.answer_wave(wave, places, None).await;
-            }
-            places = &places[wave.len()..];
+    /// Sends the first `count` answers, the last of which a transaction has given, before the `later` requests.
+    async fn end_transaction(&mut self, count: usize, later: &[Forwarded]) {
+        if memory::fills_window(self.bytes) && !later.is_empty() {
+            self.drain(count, later, &[]).await;
+        } else {
+            self.reply_early(count).await;
         }
     }
 
@@ -317,7 +305,7 @@ impl<'a> Batch<'a> {
         if self.has_failed || self.has_ended() || self.answered.has_lapsed {
             return false;
         }
-        if !self.client.conditions.asked.is_empty() || !self.client.may_release_early() {
+        if !self.client.conditions.asked.is_empty() || !self.client.may_release_early(count) {
             return false;
         }
         let acknowledged = poll_fn(|task| self.client.conditions.waits.poll(task));
@@ -336,9 +324,10 @@ impl<'a> Batch<'a> {
         true
     }
 
-    /// Waits until the batch's changes at this node can be read at all replicas. Other nodes wait for that before they answer.
+    /// Waits until the replicas have what the batch has changed or read at this node, which has only then taken effect. Other nodes wait
+    /// for that before they answer.
     async fn await_local_changes(&mut self) {
-        if self.worker.state.cluster.read_leases.are_granted() && self.client.conditions.waits.is_pending() {
+        if self.client.conditions.waits.is_pending() {
             let mut waits = self.client.conditions.waits.of_replicas();
             // The result can be ignored: the replies wait for the same replicas, and report a failure.
             patience::await_until(&self.worker.state.cluster, *self.until, poll_fn(|task| waits.poll(task)))
@@ -353,144 +342,169 @@ impl<'a> Batch<'a> {
 
     /// The version of the map under which the `requests` may be sent together.
     fn routed_under(&self, requests: &[Forwarded]) -> u64 {
-        // A request of a later wave with one part may go under the newest map: the earlier waves have been answered,
-        // and under any map its partition has one node.
-        let fits_any_map = |request: &Forwarded| {
-            request.wave > 0
-                && request.merge == Merge::Only
-                && request.parts.iter().all(|part| part.form != Form::Memcached)
-        };
-        if requests.iter().all(fits_any_map) {
+        // Under any map, a partition has one node.
+        if requests.iter().all(|request| request.grouping.partition.is_some()) {
             self.worker.state.cluster.version()
         } else {
             self.client.pipeline.routed_under
         }
     }
 
-    /// Answers the `placed` requests by one transaction, in their order; false if nothing was done.
-    async fn answer_combined(&mut self, placed: &[Placed<'_>]) -> bool {
+    /// Answers the `requests` from place `first` on by one transaction; false if nothing was done.
+    async fn answer_combined(&mut self, requests: &[Forwarded], first: usize) -> bool {
         let began = Instant::now();
-        let in_order = Vec::from_iter(placed.iter().map(|(_, request)| *request));
-        let outcomes = Box::pin(combined::run(self.worker, self.client, &in_order)).await;
+        self.client.request.later_requests = 0;
+        let answers = Box::pin(combined::run(self.worker, self.client, requests)).await;
         *self.until += began.elapsed();
-        let Some(outcomes) = outcomes else { return false };
-        for (&(place, request), outcome) in placed.iter().zip(outcomes) {
-            self.note_changes(request.distributed.as_deref());
-            let answer = if let Outcome::Answered(reply) = outcome {
-                memory::set_aside(reply).into()
+        let Some(mut answers) = answers else { return false };
+        for (place, request) in (first..).zip(requests) {
+            let answer = if let Some(reply) = answers.take(self.client, request) {
+                memory::set_aside(reply)
             } else {
-                self.worker.state.cluster.unknown.note(Cause::Undecided);
-                count_error(self.worker, request, super::UNKNOWN);
+                let (until, mut failure) = (*self.until, None);
+                let mut pending =
+                    PendingRequest::new(self.worker, self.client, request, &[], until, &mut failure);
+                let error = pending.undecided();
                 self.note_failure(request, Failure::Unknown);
-                Bytes::from_static(super::UNKNOWN)
+                error
             };
-            self.client.report.is_counted = true;
-            self.note_answer(request, place, answer);
+            self.note_answer(request, place, answer.into());
         }
         true
     }
 
-    /// Answers the `requests` of one wave. `places` are theirs, and then those of all later waves. If they have been sent, `flight` has them.
-    async fn answer_wave(
+    /// Answers the `gat` of several keys at `place` without a transaction. Its keys take their turns in order, as in memcached.
+    async fn answer_key_by_key(&mut self, request: &Forwarded, place: usize) {
+        let mut awaiting = AnswerWait::begin(self.client, None);
+        let (mut parts, mut answers) = (combined::by_key(request), Vec::new());
+        for part in &mut parts {
+            part.is_recorded = true;
+            let (until, failure) = (*self.until, &mut awaiting.failure);
+            let mut pending = PendingRequest::new(self.worker, self.client, request, &[], until, failure);
+            answers.push(pending.resolve(part, None).await);
+            if awaiting.failure.is_some() {
+                break;
+            }
+            self.await_local_changes().await;
+            *self.until += std::mem::replace(&mut awaiting.began, Instant::now()).elapsed();
+        }
+        let answer = self.conclude(request, place, awaiting, multiget::merge(&parts, &answers));
+        self.note_answer(request, place, answer);
+    }
+
+    /// Answers the `requests` of one stage, from place `first` on. If they have been sent, `flight` has them.
+    async fn answer_stage(
         &mut self,
         mut requests: &mut [Forwarded],
-        places: &[usize],
-        mut flight: Option<Box<Flight>>,
+        first: usize,
+        flight: Option<Box<Flight>>,
     ) {
-        for (request, place) in requests.iter_mut().zip(places) {
+        for (request, place) in requests.iter_mut().zip(first..) {
             if let [part @ Part { form: Form::Transaction, .. }] = &mut *request.parts
                 && part.requests.iter().any(|args| script::digest(args.as_args()).is_some())
             {
-                self.queues.insert(*place, part.requests.clone());
+                self.queues.insert(place, part.requests.clone());
                 inline_scripts(self.worker, part).await;
             }
         }
-        let mut places = places.iter().copied();
-        while !requests.is_empty() {
-            let len =
-                if flight.is_some() { requests.len() } else { run::sendable(&self.worker.state, requests) };
-            let mut sent = requests.split_off_mut(..len).expect("at most all are sendable");
-            let (mut asked, mut numbers): (Asks, Numbers) = match flight.take() {
-                Some(flight) => (flight.asked, flight.numbers),
-                None => {
-                    sent.iter_mut().for_each(|request| validation::begin(&self.worker.state, request));
-                    ask_all(self.worker, self.client, sent, self.routed_under(sent))
-                }
-            };
-            let mut done = 0;
-            let (mut resender, mut repeats) = (Resender::default(), Repeats::default());
-            while let Some(request) = sent.split_off_first_mut() {
-                let parts = &mut asked[done..][..request.parts.len()];
-                done += parts.len();
-                let place = places.next().expect("one for each request");
-                if repeats.must_precede(request) {
-                    Box::pin(self.repeat(&mut repeats)).await;
-                }
-                let (answer, was_sent_alone) =
-                    if request.locks_first() || repeats.are_followed_by(&self.worker.state, request) {
-                        parts.fill_with(|| None);
-                        (Answer::Later { bytes: self.client.pipeline.answer_bytes }, false)
-                    } else if let Some(answer) = ready_answer(request, parts, &mut self.client.report) {
-                        (Answer::Final(answer), false)
-                    } else {
-                        self.await_answer(request, place, parts, sent).await
-                    };
-                let length = match answer {
-                    Answer::Final(answer) => {
-                        let length = answer.len();
-                        numbers.note_answer(&answer);
-                        self.note_answer(request, place, answer);
-                        length
-                    }
-                    Answer::Later { bytes } => {
-                        repeats.add(&self.worker.state, (place, request), bytes);
-                        bytes
-                    }
+        let (mut asked, mut numbers): (Asks, Numbers) = match flight {
+            Some(flight) => (flight.asked, flight.numbers),
+            None => {
+                self.client.request.later_requests = (self.answered.answers.len() - 1 - first) as u32;
+                let sent = ask_all(self.worker, self.client, requests, self.routed_under(requests));
+                self.client.request.later_requests = 0;
+                sent
+            }
+        };
+        let (mut resender, mut done, mut place) = (Resender::default(), 0, first);
+        while let Some(request) = requests.split_off_first_mut() {
+            let parts = &mut asked[done..][..request.parts.len()];
+            done += parts.len();
+            let (answer, has_failed, was_sent_alone) =
+                match ready_answer(request, parts, &mut self.client.report) {
+                    Some(answer) => (answer, false, false),
+                    None => self.await_answer(request, place, parts, requests).await,
                 };
-                if std::mem::take(&mut self.client.request.has_dropped_answer) {
-                    size::repeat_later_reads(&self.worker.state, sent, &mut asked[done..]);
-                    resender.expect_answers_of(length, sent.len());
-                }
-                // The first place that is unanswered may belong to a later wave.
-                if self.outlet.is_some() && memory::fills_window(self.bytes + repeats.bytes) {
-                    Box::pin(self.repeat(&mut repeats)).await;
-                    if let Some(count) = places.clone().min().filter(|count| *count > self.taken) {
-                        Box::pin(self.drain(count, sent, &asked[done..])).await;
-                    }
-                }
-                if was_sent_alone && !sent.is_empty() {
-                    let began = Instant::now();
-                    Box::pin(resender.send_requests(self.worker, self.client, sent, &mut asked, done)).await;
-                    *self.until += began.elapsed();
+            let length = answer.len();
+            numbers.note_answer(&answer);
+            if has_failed || self.is_valid(request, place, &answer) {
+                self.note_answer(request, place, answer);
+            } else {
+                self.discard(request, place, &answer);
+            }
+            place += 1;
+            // Validated reads need no order among themselves.
+            if std::mem::take(&mut self.client.request.has_repeated_read) && request.validation.is_none() {
+                size::repeat_later_reads(&self.worker.state, requests, &mut asked[done..]);
+            }
+            if std::mem::take(&mut self.client.request.has_dropped_answer) {
+                size::repeat_later_reads(&self.worker.state, requests, &mut asked[done..]);
+                resender.expect_answers_of(length, requests.len());
+            }
+            let is_last = place == self.answered.answers.len();
+            if self.outlet.is_some()
+                && memory::fills_window(self.bytes)
+                && !is_last
+                && self.answered.cut.is_none()
+            {
+                // Replies that leave early end the list of this node's own reads, so none of those may be left behind.
+                if self.client.unconfirmed.forwarded_before_last() >= place {
+                    self.answered.cut = Some(Cut { after: place - 1, is_void: false, needs_locks: false });
+                } else {
+                    Box::pin(self.drain(place, requests, &asked[done..])).await;
                 }
             }
-            if !repeats.is_empty() {
-                Box::pin(self.repeat(&mut repeats)).await;
+            if was_sent_alone && !requests.is_empty() {
+                let began = Instant::now();
+                Box::pin(resender.send_requests(self.worker, self.client, requests, &mut asked, done)).await;
+                *self.until += began.elapsed();
             }
         }
     }
 
-    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also
-    /// returns whether a part has taken a round trip of its own, in which case the later requests probably have to be
-    /// sent again.
+    /// Whether the `answer` to the `request` at `place` may be passed on. Cuts the batch at the first that fails its validation.
+    fn is_valid(&mut self, request: &Forwarded, place: usize, answer: &[u8]) -> bool {
+        let (cluster, report) = (&self.worker.state.cluster, &self.client.report);
+        if self.answered.cut.is_none()
+            && request.validation.is_some()
+            && !validation::passes(request, report, cluster.now_ns() - self.since_ns)
+        {
+            // Locks take more CPU time than a few further rounds. But each round sends all the rest again. A second one mostly
+            // succeeds, as the first look at a key may be what confirms its last change.
+            let is_short = self.answered.answers.len() - place <= MAX_READS_WITHOUT_LOCKS;
+            let may_validate = request.is_counted
+                || (is_short && self.client.pipeline.mix.favours_reads(&self.worker.state));
+            self.answered.cut = Some(validation::cut(request, place, report, answer, may_validate));
+            cluster.coordinated.reread.add(1);
+        }
+        // A second read of a stale item would leave nobody to refresh it.
+        !self.answered.cut.is_some_and(|cut| cut.covers(place)) || has_won(answer)
+    }
+
+    /// Counts a read that has to run again, which it then does uncounted, as do those of this node.
+    #[cold]
+    fn discard(&mut self, request: &Forwarded, place: usize, answer: &[u8]) {
+        // The keys that it has found expired may have raised events.
+        messages::answered(self.client, request, place);
+        let queue =
+            if request.parts[0].form == Form::Transaction { &*request.parts[0].requests } else { &[] };
+        report::answered(&self.worker.state, self.worker.stats(), self.client, request, queue, answer);
+        self.drained_bytes += answer.len();
+    }
+
+    /// Waits for the answer to a `request` whose parts have been `asked` together with the `later` requests. Also returns whether it
+    /// has failed, and whether a part has taken a round trip of its own, in which case the later requests probably have to be sent again.
     async fn await_answer(
         &mut self,
         request: &mut Forwarded,
         place: usize,
         asked: &mut [Option<Asked>],
         later: &[Forwarded],
-    ) -> (Answer, bool) {
+    ) -> (Bytes, bool, bool) {
         let number = asked.iter().flatten().next().map(|asked| asked.run.attempt.request);
         let mut awaiting = AnswerWait::begin(self.client, number);
         let distributed = request.distributed.take();
-        self.note_changes(distributed.as_deref());
-        let has_signal = distributed.as_ref().is_some_and(|distributed| {
-            let mut commands = distributed.requests.iter().map(|(row, args)| (row.command, args.as_args()));
-            commands.any(|(command, args)| {
-                runs_script(command) || signal::is_one(&self.worker.state, request.caller.db, command, args)
-            })
-        });
-        if has_signal {
+        if distributed.is_some() {
             Box::pin(self.await_local_changes()).await;
         }
         self.client.request.later_requests = (self.answered.answers.len() - 1 - place) as u32;
@@ -503,16 +517,9 @@ impl<'a> Batch<'a> {
             None => Box::pin(pending.resolve_parts(asked)).await,
         };
         let was_sent_alone = pending.lone_answers > 0;
-        let is_invalid = pending.is_invalid(&answer);
         self.client.request.later_requests = 0;
-        if is_invalid {
-            // The keys that it has found expired may have raised events.
-            messages::answered(self.client, request, place);
-            self.client.report.begin(Detail::Off);
-            *self.until += awaiting.began.elapsed();
-            return (Answer::Later { bytes: answer.len() }, was_sent_alone);
-        }
-        (Answer::Final(self.conclude(request, place, awaiting, answer)), was_sent_alone)
+        let has_failed = awaiting.failure.is_some();
+        (self.conclude(request, place, awaiting, answer), has_failed, was_sent_alone)
     }
 
     /// Notes what an awaited `answer` depends on, and how it has failed.
@@ -550,15 +557,6 @@ impl<'a> Batch<'a> {
         }
         // The answer is set aside, as a slow client may keep it in memory for long.
         memory::set_aside(answer).into()
-    }
-
-    /// Notes what a `distributed` request may change, if an earlier read may have to run again.
-    fn note_changes(&mut self, distributed: Option<&Distributed>) {
-        if let Some(distributed) = distributed
-            && (self.client.unconfirmed.has_reads() || !self.answered.unconfirmed.is_empty())
-        {
-            append_changes(&self.worker.state, distributed, &mut self.answered.footprints);
-        }
     }
 
     fn note_failure(&mut self, request: &Forwarded, failure: Failure) {
@@ -612,24 +610,13 @@ fn track(state: &State, requests: &[Forwarded]) {
     }
 }
 
-/// Appends what a distributed transaction may change.
-fn append_changes(state: &State, distributed: &Distributed, all: &mut Vec<Footprint>) {
-    for (row, args) in distributed.requests.iter().filter(|(row, _)| !footprint::only_reads(row.command)) {
-        if row.command.flags.has(flag::SCRIPT) {
-            all.push(Footprint::All);
-        } else {
-            footprint::of_request(&state.keyspace.sharding(), row.command, args.as_args(), all);
-        }
-    }
-}
-
 /// The answer to a request that was forwarded unmodified, if it has already arrived. After the first answer
 /// of a batch, that is nearly always so.
 fn ready_answer(request: &Forwarded, asked: &mut [Option<Asked>], report: &mut Report) -> Option<Bytes> {
     let ([_], [Some(Asked { reply, .. })], Merge::Only) = (&*request.parts, asked, request.merge) else {
         return None;
     };
-    if request.is_silent || request.validation.is_some() {
+    if request.is_silent {
         return None;
     }
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {

@@ -65,9 +65,10 @@ impl PendingRequest<'_> {
         let net = network::of(self.worker);
         let request = self.request;
         let mut coordinator = Coordinator::new(&net, self.client, request.caller.clone());
+        coordinator.is_counted = request.is_counted;
         // The stages of a batch share one deadline.
-        coordinator.is_overdue = request.wave > 0
-            && is_overdue(self.worker, self.until, request.is_served(&self.worker.state.cluster.local_map()));
+        coordinator.is_overdue =
+            is_overdue(self.worker, self.until, request.is_served(&self.worker.state.cluster.local_map()));
         match coordinator.run(distributed, distributed.has_waited).await {
             Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
                 self.note_failure(Failure::Unknown);

@@ -8,7 +8,8 @@
 use super::here::try_read;
 use super::merge::merge;
 use super::pending::validation;
-use super::run::{self, Numbers};
+use super::run::Numbers;
+use super::stages;
 use super::{
     Asked, Asks, Inserts, MIN_SHARED_BYTES, account, ask_all, into_vec, keep_capacity, large, without_report,
 };
@@ -39,6 +40,8 @@ pub(crate) struct Flight {
     /// The number of leading parts that need no more polling.
     arrived: usize,
     local: LocalParts,
+    /// Whether any of the requests has a validation.
+    is_validated: bool,
 }
 
 /// The parts of a flight that were not sent.
@@ -61,19 +64,19 @@ struct Reads {
 
 impl Flight {
     /// Whether all that `client` has forwarded can go in one flight.
-    pub(crate) fn takes(worker: &Worker, client: &Client) -> bool {
-        let requests = &client.pipeline.forwarded;
+    pub(crate) fn takes(worker: &Worker, client: &mut Client) -> bool {
         worker.state.cluster.is_settled()
             && worker.state.releases_ahead().is_none()
             && !worker.state.audience.beginnings.are_pending()
-            && requests.iter().all(|request| is_plain(&worker.state, request))
-            && run::sendable(&worker.state, requests) == requests.len()
+            && stages::is_one(&mut client.pipeline)
+            && client.pipeline.forwarded.iter().all(|request| is_plain(&worker.state, request))
     }
 
     /// Sends what `client` has forwarded, all of which a flight [takes](Flight::takes).
     #[cfg_attr(not(debug_assertions), inline)]
     #[cfg_attr(debug_assertions, inline(never))] // `make instructions` finds it by its name.
-    pub(crate) fn begin(worker: &Rc<Worker>, client: &Client) -> Flight {
+    pub(crate) fn begin(worker: &Rc<Worker>, client: &mut Client) -> Flight {
+        let is_validated = validation::begin(&worker.state, client);
         let (asked, numbers) =
             ask_all(worker, client, &client.pipeline.forwarded, client.pipeline.routed_under);
         let is_local = |(request, part): (&Forwarded, &Part)| {
@@ -86,7 +89,7 @@ impl Flight {
         } else {
             LocalParts::Failed
         };
-        Flight { asked, numbers, arrived: 0, local }
+        Flight { asked, numbers, arrived: 0, local, is_validated }
     }
 
     /// Ready with true once all answers can be passed on as they are, and with false at the first that cannot.
@@ -109,15 +112,16 @@ impl Flight {
             LocalParts::Read(reads) => ready!(reads.waits.poll(task)),
             local => matches!(local, LocalParts::Nothing),
         };
-        Poll::Ready(is_complete && (!client.pipeline.waves.has_wide || self.is_valid(worker, client, task)))
+        Poll::Ready(is_complete && (!self.is_validated || self.is_valid(worker, client, task)))
     }
 
-    /// Whether all reads of several parts [pass](validation::passes). All answers must have arrived.
+    /// Whether all reads [pass](validation::passes). All answers must have arrived.
     #[inline(never)]
     fn is_valid(&mut self, worker: &Worker, client: &Client, task: &mut Context<'_>) -> bool {
         let reads = if let LocalParts::Read(reads) = &self.local { Some(&reads.answers) } else { None };
         let (mut asked, mut local) = (self.asked.iter_mut(), reads.into_iter().flatten());
         let mut report = Report::default();
+        let elapsed_ns = worker.state.cluster.now_ns() - client.pipeline.order.since_ns;
         client.pipeline.forwarded.iter().all(|request| {
             report.begin(Detail::Off);
             for asked in asked.by_ref().take(request.parts.len()) {
@@ -126,7 +130,7 @@ impl Flight {
                     _ => local.next().into_iter().for_each(|(_, own)| report.append(own)),
                 }
             }
-            validation::passes(&worker.state, request, &report)
+            validation::passes(request, &report, elapsed_ns)
         })
     }
 
@@ -230,8 +234,6 @@ fn is_plain(state: &State, request: &Forwarded) -> bool {
     };
     has_plain_parts
         && request.parts.iter().all(is_sent_as_it_is)
-        && request.wave == 0
-        && !request.locks_first()
         && !request.is_silent
         && request.caller.tracker.is_none()
 }

@@ -1,7 +1,7 @@
 //! Forwarding: sends requests to the nodes that serve their keys, waits, and puts the answers in place of the
 //! replies.
 //!
-//! All requests that one batch of a connection forwards are sent at once, or in waves (`engine/place/waves.rs`); the answers
+//! All requests that one batch of a connection forwards are sent at once, or in stages (`stages.rs`); the answers
 //! are awaited in order (`batch.rs`). As long as they are plain and nothing fails, `flight.rs` does that without futures.
 //! While no node serves a key (its primary is dead, or the partition is moving), the request is held and sent
 //! again under the next map, up to a deadline (`pending/retry.rs`). A request that may have run is sent again only if it
@@ -22,11 +22,13 @@ mod multiget;
 mod nearby;
 pub(crate) mod network;
 mod outcome;
+mod overlaps;
 pub(crate) mod peer;
 mod pending;
 mod rounds;
 mod run;
 mod size;
+mod stages;
 
 pub(crate) use batch::{Outlet, answer, answer_blocking};
 pub(crate) use pending::PendingRequest;
@@ -110,10 +112,10 @@ fn ask_all(
     asked.reserve_exact(count);
     let mut numbers = Numbers::new(worker, count);
     let links = worker.links.borrow();
-    let mut followed = run::followed(&worker.state, requests);
+    let is_followed = run::followed(&worker.state, requests);
     let nearby = nearby::for_batch(worker, requests);
     let sent_as = match count {
-        1 => Sent::Alone,
+        1 if client.request.later_requests == 0 => Sent::Alone,
         _ if size::may_repeat(&worker.state, requests) => Sent::InBatch,
         _ => Sent::InFixedBatch,
     };
@@ -122,7 +124,7 @@ fn ask_all(
     let mut nodes: SmallVec<(NodeId, Option<&Sender>), 4> = SmallVec::new();
     for request in requests {
         for part in &request.parts {
-            let is_followed = followed.pop_if(|nth| *nth == asked.len()).is_some();
+            let is_followed = is_followed(asked.len());
             let is_current = may_send && worker.state.keyspace.is_sharded_as(&request.sharding);
             let replica = nearby
                 .and_then(|all| nearby::replica_for(all, part))
@@ -139,9 +141,7 @@ fn ask_all(
             });
             let link = &mut nodes[at].1;
             let sent = match *link {
-                Some(sender)
-                    if !large::is_large(part) && !request.locks_first() && part.form.token().is_none() =>
-                {
+                Some(sender) if !large::is_large(part) && part.form.token().is_none() => {
                     let run = numbers.run(asked.len(), part, is_followed, began, map.version);
                     let run = Run { reads_copy: replica.is_some(), ..run };
                     let veto = size::veto(part, sent_as);

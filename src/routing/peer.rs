@@ -181,7 +181,12 @@ impl Peer {
     /// Has `handle` try a request of the peer's connection `client`, unless an earlier one is unfinished.
     #[inline]
     fn try_in_order(&mut self, client: u64, handle: impl FnOnce(&mut Peer) -> Tried) -> Tried {
-        if self.is_waiting(client) { Tried::Waits(None) } else { self.with_fetches(client, handle) }
+        if self.is_waiting(client) {
+            return Tried::Waits(None);
+        }
+        // The proxy client still has that of another connection.
+        self.client.request.horizon = None;
+        self.with_fetches(client, handle)
     }
 
     /// Whether an earlier request of the peer's connection `client` is unfinished, and later ones have to wait for it.

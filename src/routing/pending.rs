@@ -2,7 +2,7 @@
 
 pub(super) mod resend;
 mod retry;
-mod split;
+pub(super) mod split;
 pub(super) mod validation;
 
 use super::merge::{is_unserved, merge};
@@ -231,6 +231,17 @@ impl<'a> PendingRequest<'a> {
         self.worker.state.cluster.unknown.note(cause);
         self.note_failure(Failure::Unknown);
         self.fail(part, UNKNOWN)
+    }
+
+    /// The same for a request whose combined transaction may or may not be committed.
+    pub(super) fn undecided(&mut self) -> Vec<u8> {
+        if let Some(part @ Part { form: Form::Memcached, .. }) = self.request.parts.first() {
+            return self.unknown(part, Cause::Undecided);
+        }
+        self.worker.state.cluster.unknown.note(Cause::Undecided);
+        super::count_error(self.worker, self.request, UNKNOWN);
+        self.client.report.is_counted = true;
+        UNKNOWN.to_vec()
     }
 
     /// Notes the `failure` of a part, unless an earlier one has failed.

@@ -3,13 +3,11 @@
 
 use super::dedup::Again;
 use crate::engine::place::forwarded::{Forwarded, Part, Target};
-use crate::engine::table::footprint::{
-    self, Footprint, Footprints, is_recordable, is_unrecordable_read, part_changes, partitions_of,
-};
+use crate::engine::table::parts::part_changes;
 use crate::state::State;
+use crate::state::caches::bit;
 use crate::state::cluster::awaited::Allotment;
 use crate::state::cluster::gateways::FORGET_NS;
-use crate::state::keyspace::partition::PartitionSet;
 use crate::state::replication::completions::Attempt;
 use crate::worker::Worker;
 use std::rc::Rc;
@@ -96,84 +94,32 @@ impl Drop for Numbers {
     }
 }
 
-/// How many of `requests` may be on their way at once. A change waits for the answers to earlier reads of its keys that no
-/// record can hold: if these were sent again, they would see it. Most such changes are in a later wave already.
-/// A read that fails its validation runs again in spite of any record, and so may all reads behind it.
-pub(super) fn sendable(state: &State, requests: &[Forwarded]) -> usize {
-    let is_final = |part: &Part| !part.is_repeatable || part_changes(part);
-    if requests.len() < 2 || !requests.iter().flat_map(|request| &request.parts).any(is_final) {
-        return requests.len();
-    }
-    let mut unrecorded = Footprints::default();
-    let mut footprints = Vec::new();
-    let mut may_run_again = false;
-    for (at, request) in requests.iter().enumerate() {
-        let db = request.caller.db;
-        may_run_again |= request.validation.is_some();
-        for part in request.parts.iter().filter(|part| !matches!(part.target, Target::Node(_))) {
-            let has_one_record =
-                part.is_recorded && part.places.len() <= 1 && matches!(part.target, Target::Partition(_));
-            if has_one_record && unrecorded.is_empty() {
-                continue;
+/// Which of the `requests` of a stage are [followed](Attempt::is_followed), by their indexes: the reads that come before a change, and
+/// all changes but the last request. Only a stage for one partition has both, and each of its requests has one part.
+pub(super) fn followed<'r>(state: &'r State, requests: &'r [Forwarded]) -> impl Fn(usize) -> bool + 'r {
+    let changes = |request: &Forwarded| request.parts.iter().any(part_changes);
+    let last_change = if requests.len() < 2 { None } else { requests.iter().rposition(changes) };
+    move |nth| {
+        last_change.is_some_and(|last_change| {
+            let Some(request) = requests.get(nth) else { return false };
+            if changes(request) {
+                nth + 1 < requests.len() && request.parts[0].is_recorded
+            } else {
+                // The values of a cache without replicas go to no other node, nor to the log.
+                nth < last_change && state.caches.unreplicated() & bit(request.caller.db) == 0
             }
-            footprints.clear();
-            // A script that only reads is not repeated with them.
-            if part_changes(part) || (may_run_again && is_final(part)) {
-                if !unrecorded.is_empty() {
-                    footprint::of_part(state, part, &mut footprints);
-                }
-                if unrecorded.meet(&footprints) {
-                    return at;
-                }
-            } else if may_run_again || is_unrecordable_read(state, db, part) {
-                match state.keyspace.sharding().home(db) {
-                    Some(_) => footprints.push(Footprint::All),
-                    None => footprint::of_part(state, part, &mut footprints),
-                }
-                unrecorded.add(&footprints);
-            }
-        }
+        })
     }
-    requests.len()
-}
-
-/// The indexes of the parts of `requests` that are [followed](Attempt::is_followed), in descending order: the reads that
-/// come before a change of their partition, and the changes that come before any request for one of theirs.
-pub(super) fn followed(state: &State, requests: &[Forwarded]) -> Vec<usize> {
-    let parts = || {
-        requests.iter().flat_map(|request| request.parts.iter().map(move |part| (request.caller.db, part)))
-    };
-    let mut followed = Vec::new();
-    if requests.len() < 2 || !parts().any(|(_, part)| part_changes(part)) {
-        return followed;
-    }
-    let mut changed = PartitionSet::default();
-    let mut used = PartitionSet::default();
-    for (nth, (db, part)) in (0..parts().count()).rev().zip(parts().rev()) {
-        let partitions = partitions_of(state, db, part);
-        if !part_changes(part) {
-            if changed.intersects(&partitions) && is_recordable(state, db, part, partitions) {
-                followed.push(nth);
-            }
-        } else {
-            if used.intersects(&partitions) && part.is_recorded {
-                followed.push(nth);
-            }
-            changed.extend(&partitions);
-        }
-        used.extend(&partitions);
-    }
-    followed
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::engine::place::order::Grouping;
     use crate::engine::table;
     use crate::engine::table::command::Merge;
-    use crate::state::caches::bit;
-    use crate::state::keyspace::partition::{Unsharded, partition_of};
+    use crate::state::keyspace::partition::partition_of;
     use shoal_protocol::resp::{Mark, OwnedArgs};
     use smallvec::SmallVec;
 
@@ -183,8 +129,9 @@ pub(super) mod tests {
         let args = args.as_args();
         let row = table::find(args).expect("a command");
         let part = Part::new(Target::Partition(partition_of(&args[1])), row.command, args);
+        let grouping = Grouping { partition: Some(partition_of(&args[1])), is_read: part.is_repeatable };
         let parts = SmallVec::from([Part { is_recorded: !part.is_repeatable, ..part }]);
-        Forwarded::new(Mark::default(), parts, Merge::Only, Default::default())
+        Forwarded { grouping, ..Forwarded::new(Mark::default(), parts, Merge::Only, Default::default()) }
     }
 
     #[test]
@@ -192,30 +139,17 @@ pub(super) mod tests {
         let state = State::new(Config::default(), 1, Default::default());
         for (lines, expected) in [
             (&["get a", "get a"][..], &[][..]),
-            (&["get a", "set b 1", "set c 1"], &[]),
             (&["get {a}value", "del {a}lock"], &[0]),
-            (&["get a", "setnx a 1", "get b", "get a", "get a"], &[1, 0]),
-            (&["sinter {a}1 {a}2", "sinter a b", "sadd a x"], &[0]),
-            (&["del b", "sinter a b"], &[0]),
+            (&["get a", "setnx a 1", "get a", "get a"], &[0, 1]),
+            (&["del a", "del a"], &[0]),
         ] {
             let requests: Vec<Forwarded> = lines.iter().copied().map(forwarded).collect();
-            assert_eq!(followed(&state, &requests), expected, "{lines:?}");
-        }
-    }
-
-    /// A DEL that finds nothing needs a record here. Sent again without one, it could delete the key that has arrived since.
-    #[test]
-    fn a_part_is_followed_by_a_key_from_another_database() {
-        let state = State::new(Config::default(), 1, Default::default());
-        state.keyspace.begin_with(Unsharded(bit(1)));
-        let home = state.keyspace.sharding().partition_of(1, b"a");
-        assert_ne!(home, partition_of(b"a"));
-        for (line, expected) in [("move a 1", &[0][..]), ("copy a a db 1", &[0]), ("rename a {a}2", &[])] {
-            let [mut first, mut second] = ["del a", line].map(forwarded);
-            first.caller.db = 1;
-            first.parts[0].target = Target::Partition(home);
-            second.parts[0].is_recorded = false;
-            assert_eq!(followed(&state, &[first, second]), expected, "{line}");
+            let is_followed = followed(&state, &requests);
+            assert_eq!(
+                Vec::from_iter((0..lines.len()).filter(|nth| is_followed(*nth))),
+                expected,
+                "{lines:?}"
+            );
         }
     }
 }

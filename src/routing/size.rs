@@ -9,7 +9,7 @@ use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
 use crate::engine::place::pops;
-use crate::engine::table::footprint::{part_changes, part_only_reads};
+use crate::engine::table::parts::{part_changes, part_only_reads};
 use crate::engine::table::{self, command::Merge};
 use crate::memory::{self, Copies, For, Line};
 use crate::state::State;

@@ -12,7 +12,6 @@ pub mod shebang;
 pub mod stateful;
 mod version;
 
-pub use host::Argument;
 pub(crate) use host::Failure;
 pub use host::Style;
 pub use host::{Host, Verdict};
@@ -36,10 +35,6 @@ impl Vm {
 
     fn compile(&self, _: &[u8], _: &str) -> Result<Compiled, String> {
         Err(NO_LUA.into())
-    }
-
-    fn calls_only(&self, script: &Compiled, _: &dyn Fn(&[Argument]) -> bool) -> bool {
-        match script.0 {}
     }
 
     fn keep(&self, function: Compiled) -> Result<Compiled, String> {

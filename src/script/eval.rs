@@ -5,12 +5,12 @@
 //! which end with it.
 
 use super::shebang::{ScriptFlags, script_flags};
-use super::{Argument, Compiled, Vm};
+use super::{Compiled, Vm};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use shoal_base::text::number::hex_digits;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 
 /// Maximum number of scripts kept that were loaded only by EVAL.
 const KEPT: usize = 500;
@@ -33,7 +33,6 @@ pub struct Source {
     text: Box<[u8]>,
     is_loaded: AtomicBool,
     is_dropped: AtomicBool,
-    is_confined: OnceLock<bool>,
     /// The time of its last use, by `uses`.
     used: AtomicU64,
     /// How often another script than the last has been used.
@@ -53,11 +52,6 @@ impl Source {
     /// The flags that the script declares.
     pub fn flags(&self) -> ScriptFlags {
         script_flags(&self.text).expect("the script has been compiled").0
-    }
-
-    /// The answer of [`Scripts::is_confined`], if that has been asked.
-    pub fn is_confined(&self) -> Option<bool> {
-        self.is_confined.get().copied()
     }
 }
 
@@ -93,7 +87,6 @@ impl Scripts {
             text: source.into(),
             is_loaded: load.into(),
             is_dropped: false.into(),
-            is_confined: OnceLock::new(),
             used: AtomicU64::new(self.uses.fetch_add(1, Relaxed) + 1),
             uses: Arc::clone(&self.uses),
         };
@@ -115,13 +108,6 @@ impl Scripts {
     pub fn find(&self, digest: &[u8]) -> Option<(Digest, &Script)> {
         let key = parse_digest(digest)?;
         Some((key, self.scripts.get(&key).filter(|script| script.source.note_use())?))
-    }
-
-    /// Whether the script with `digest` calls only commands that `use_declared_keys`. The first answer is kept.
-    pub fn is_confined(&self, digest: &[u8], use_declared_keys: &dyn Fn(&[Argument]) -> bool) -> bool {
-        self.find(digest).is_some_and(|(_, script)| {
-            *script.source.is_confined.get_or_init(|| self.vm.calls_only(&script.function, use_declared_keys))
-        })
     }
 
     /// The copy of the script with `digest`, and its machine. If there is none, it is compiled from the `original`.

@@ -9,17 +9,6 @@ use shoal_protocol::resp::{Args, Output, Proto};
 use std::cell::Cell;
 use std::ptr::NonNull;
 
-/// What a script's bytecode shows of an argument of a command that it calls.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Argument<'a> {
-    /// It is an element of `KEYS`.
-    Key,
-    /// It is this constant.
-    Text(&'a [u8]),
-    /// It may be anything.
-    Other,
-}
-
 /// How a function receives its keys and arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Style {

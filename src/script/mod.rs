@@ -11,7 +11,6 @@ mod bit;
 mod builtins;
 mod bytecode;
 mod call;
-mod calls;
 mod cjson;
 mod cmsgpack;
 mod convert;
@@ -34,7 +33,6 @@ mod strings;
 mod structs;
 mod version;
 
-pub use host::Argument;
 pub(crate) use host::Failure;
 pub use host::Style;
 pub use host::{Host, Verdict};
@@ -115,13 +113,6 @@ impl Vm {
     /// stack slots.
     pub(crate) fn keep(&self, function: Function) -> std::result::Result<RegistryKey, String> {
         keep(&self.lua, &function)
-    }
-
-    /// Whether a stored script certainly calls only commands that `accepts` accepts.
-    fn calls_only(&self, script: &Compiled, accepts: &dyn Fn(&[Argument]) -> bool) -> bool {
-        self.lua
-            .registry_value::<Function>(script)
-            .is_ok_and(|script| calls::are_all(&script.dump(false), accepts))
     }
 
     /// Runs a stored function, called `name` in error messages, and writes its result as a reply.

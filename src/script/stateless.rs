@@ -3,7 +3,7 @@
 //! Globals are read-only, so a function can keep something only in an upvalue: by assigning to it, or by changing a table
 //! or the like that it refers to. In doubt, a library is taken to have state.
 
-use super::bytecode::{self, op};
+use super::bytecode;
 use mlua::{Function, Lua, RegistryKey, Value, ffi};
 use std::collections::HashSet;
 use std::ffi::c_int;
@@ -18,7 +18,7 @@ pub(super) fn holds<'f>(
     mut functions: impl Iterator<Item = &'f RegistryKey>,
 ) -> bool {
     let mut seen = HashSet::new();
-    bytecode::functions(&body.dump(false)).is_some_and(|all| !all.iter().any(|one| one.has(op::SET_UPVALUE)))
+    bytecode::sets_upvalue(&body.dump(false)) == Some(false)
         && functions.all(|key| {
             lua.registry_value(key).is_ok_and(|function| has_only_constants(lua, function, &mut seen))
         })

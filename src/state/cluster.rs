@@ -76,6 +76,8 @@ pub struct Cluster {
     lease: Lease,
     /// The leases under which replicas answer reads.
     pub read_leases: ReadLeases,
+    /// The time of a round trip to the farthest member; 0 while that is unknown.
+    pub distance_ns: AtomicU64,
     /// Distributed transactions that wait for locks here.
     pub(crate) reserving: Queue,
     /// The clock that orders distributed transactions.
@@ -122,8 +124,6 @@ pub struct Cluster {
     /// The databases in which writes are acknowledged before replicas have them, one bit each; the last bit
     /// stands for all databases from 63 on.
     at_once: AtomicU64,
-    /// Likewise those with `pipeline-order all`.
-    ordering_all: AtomicU64,
     /// Changes that administrators ask for, on their way to the member's thread.
     pub(crate) admin_proposals: Mailbox<AdminProposal>,
     /// The nodes that administrators want this one to meet, on their way to the member's thread.
@@ -354,16 +354,6 @@ impl Cluster {
         self.at_once.load(Ordering::Relaxed) & bit != 0 && self.read_leases.pledges.databases() & bit == 0
     }
 
-    /// Sets the databases in which each write waits for the earlier ones of its pipeline.
-    pub(crate) fn order_all_writes(&self, databases: u64) {
-        self.ordering_all.store(databases, Ordering::Relaxed);
-    }
-
-    #[inline]
-    pub(crate) fn orders_all_writes(&self, db: usize) -> bool {
-        self.ordering_all.load(Ordering::Relaxed) & super::caches::bit(db) != 0
-    }
-
     /// The leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         Some(self.leader.load(Ordering::Relaxed)).filter(|leader| *leader != 0)
@@ -544,10 +534,13 @@ impl Cluster {
 
     /// Whether other nodes have copies of any of the `held` partitions.
     pub(crate) fn is_any_copied(&self, held: &Held<'_>) -> bool {
-        let map = self.local_map();
-        let copies = |partition: u8| &map.partitions[usize::from(partition)];
-        held.iter()
-            .any(|(partition, _)| copies(*partition).in_sync.len() + copies(*partition).joining.len() > 1)
+        held.iter().any(|(partition, _)| self.is_copied(*partition))
+    }
+
+    /// Whether `partition` has a replica, or is getting one.
+    pub(crate) fn is_copied(&self, partition: u8) -> bool {
+        let copies = &self.local_map().partitions[usize::from(partition)];
+        copies.in_sync.len() + copies.joining.len() > 1
     }
 
     /// Whether this node is the primary of `partition`, according to its map.

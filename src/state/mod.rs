@@ -177,7 +177,6 @@ impl State {
         let cluster = cluster::Cluster::new(workers);
         cluster.acknowledge_at_once(config.acknowledged_at_once());
         cluster.read_leases.allow(config.read_locally());
-        cluster.order_all_writes(config.ordering_all_writes());
         let log = Arc::new(log::Log::new(workers));
         log.configure(&config, false);
         shoal_protocol::resp::reserve_with(crate::memory::reserve_replies);
@@ -413,8 +412,7 @@ impl State {
         if [id::PRIMARYAUTH, id::PRIMARYUSER, id::TLS_REPLICATION].into_iter().any(|id| change.touches(id)) {
             self.import.login_set_ms.store(unix_ms(), Ordering::Relaxed);
         }
-        if [id::ACK, id::READ_FROM, id::PIPELINE_ORDER, id::CACHE].into_iter().any(|id| change.touches(id)) {
-            self.cluster.order_all_writes(self.config.ordering_all_writes());
+        if [id::ACK, id::READ_FROM, id::CACHE].into_iter().any(|id| change.touches(id)) {
             self.cluster.read_leases.allow(self.config.read_locally());
             self.cluster.acknowledge_at_once(self.config.acknowledged_at_once());
         }

@@ -158,6 +158,8 @@ pub(super) struct Attempt {
     pub(crate) has_shared_rounds: bool,
     /// Set if the attempt combines several requests of a pipeline.
     pub(crate) budget: Option<Budget>,
+    /// Set if the present script must use no other keys than these.
+    pub(crate) declared: Option<Locks>,
     /// True if it has only bulk commands, and requests that use one partition each: see [`Work::Divisible`].
     pub(crate) is_divisible: bool,
     /// Whether its reply waits until all copies have the commit, which frees the memory of what it has deleted.
@@ -266,6 +268,7 @@ impl Attempt {
             postponed_replies: Vec::new(),
             has_shared_rounds: false,
             budget: None,
+            declared: None,
             is_divisible: false,
             awaits_commit: false,
             min_scan_count: 0,

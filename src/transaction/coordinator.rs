@@ -7,6 +7,8 @@ mod locking;
 mod watches;
 mod way;
 
+pub(crate) use combined::Combined;
+
 use super::attempt::{
     Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, UsedKeys, Way,
 };
@@ -112,6 +114,8 @@ pub struct Coordinator<'a> {
     shown: usize,
     /// The commands of scripts to count if the present attempt is committed.
     report: Report,
+    /// False if the request is counted in the statistics in another way.
+    pub(crate) is_counted: bool,
     /// True if the last attempt may or may not have changed a search index.
     pub(crate) is_unconfirmed: bool,
     /// True if earlier requests have waited long enough for keys that no node serves.
@@ -150,6 +154,7 @@ impl<'a> Coordinator<'a> {
             keyless_replies: BTreeMap::new(),
             shown: 0,
             report: Report::default(),
+            is_counted: true,
             is_unconfirmed: false,
             is_overdue: false,
         }
@@ -231,7 +236,7 @@ impl<'a> Coordinator<'a> {
                 Abort::Changed => {
                     let mut out = Output::new(self.proto);
                     out.null_array();
-                    return self.conclude(request, out.take_bytes(), 0);
+                    return self.conclude(request.kind, out.take_bytes(), 0);
                 }
                 // The results may be too large for an ordered attempt, which cannot drop them and start again.
                 Abort::Paused if was_ordered => self.may_order = false,
@@ -337,10 +342,8 @@ impl<'a> Coordinator<'a> {
             Committed::Unknown => return Ok(Outcome::Unknown),
         }
         self.note_committed(attempt, request);
-        if attempt.state().upstreams.warm() != 0 && !request.changes_nothing() {
-            Box::pin(attempt.await_upstream()).await;
-        }
-        Ok(self.answer(attempt, request, results))
+        await_upstream(attempt, request).await;
+        Ok(self.answer(attempt, request.kind, &request.requests, results))
     }
 
     /// Fails if the client has given up, which it may do during any wait before the commit.
@@ -358,9 +361,11 @@ impl<'a> Coordinator<'a> {
         if !request.is_bulk() {
             attempt.used.report(state);
         }
-        report::count_scripted(state, stats, &mut self.client, &self.report);
-        stats.hits.add(attempt.hits);
-        stats.misses.add(attempt.misses);
+        if self.is_counted {
+            report::count_scripted(state, stats, &mut self.client, &self.report);
+            stats.hits.add(attempt.hits);
+            stats.misses.add(attempt.misses);
+        }
         let coordinated = &state.cluster.coordinated;
         let count = if attempt.way == Way::Ordered { &coordinated.ordered } else { &coordinated.locked };
         count.add(1);
@@ -389,7 +394,10 @@ impl<'a> Coordinator<'a> {
         for (index, (row, owned)) in request.requests.iter().enumerate() {
             let command = row.command;
             let args = owned.as_args();
-            attempt.check_budget()?;
+            // That is a system call, and a command that was only queued has taken no time.
+            if !matches!(results.last(), None | Some(Done::Ran { pending: Pending::Sent(_), .. })) {
+                attempt.check_budget()?;
+            }
             let mut done = if let Err(why) = self.admit(index, row, args) {
                 Done::Refused(why)
             } else if is_keyless(command) {
@@ -468,6 +476,11 @@ impl<'a> Coordinator<'a> {
         let reached_before = std::mem::take(&mut attempt.reached);
         if attempt.is_combined() {
             attempt.used = UsedKeys::default();
+        }
+        if let Some(declared) = &mut attempt.declared {
+            *declared = named_uses(state, &attempt.sharding, client.db, row.command, args.as_args())
+                .into_iter()
+                .collect();
         }
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_strayed = !declared.includes(&attempt.reached);
@@ -559,30 +572,36 @@ impl<'a> Coordinator<'a> {
         Some(&self.keyless_replies[&index].0)
     }
 
-    /// Counts the commands of a committed request, and puts its reply together.
-    fn answer(&mut self, attempt: &mut Attempt, request: &Distributed, results: Vec<Done>) -> Outcome {
+    /// Counts the `commands` of a committed request, and puts its reply together.
+    fn answer(
+        &mut self,
+        attempt: &mut Attempt,
+        kind: RequestKind,
+        commands: &[(&'static Row, OwnedArgs)],
+        results: impl IntoIterator<Item = Done>,
+    ) -> Outcome {
         let mut out = Output::new(self.proto);
         let mut nanos = 0;
-        if request.kind == RequestKind::Transaction {
-            out.array(results.len());
+        if kind == RequestKind::Transaction {
+            out.array(commands.len());
         }
         let mut held_replies = HeldReplies::default();
-        for (done, (row, args)) in results.into_iter().zip(&request.requests) {
+        for ((row, args), done) in commands.iter().zip(results) {
             match done {
                 Done::Counted(reply) => out.raw(&reply),
                 Done::Refused(why) => {
                     out.error(why.text());
-                    self.with_site(|context| record::refused(context, row, &why));
+                    self.count(|context| record::refused(context, row, &why));
                 }
                 Done::Ran { pending, is_error_counted } => {
                     let Reply { mut bytes, nanos: command_nanos } = attempt.reply(pending);
                     if pops(row.command) || (row.command.may_change() && attempt.way == Way::Locking) {
                         // It was known to fit before the commit, and may have the only copy of popped elements.
                         held_replies.keep(&bytes);
-                    } else if request.kind == RequestKind::Transaction {
+                    } else if kind == RequestKind::Transaction {
                         held_replies.add(row.command, &mut bytes);
                     }
-                    self.with_site(|context| {
+                    self.count(|context| {
                         record::answered(
                             context,
                             row,
@@ -592,7 +611,7 @@ impl<'a> Coordinator<'a> {
                             is_error_counted,
                         )
                     });
-                    if request.kind == RequestKind::Single {
+                    if kind == RequestKind::Single {
                         return Outcome::Answered(bytes);
                     }
                     out.raw(&bytes);
@@ -600,15 +619,15 @@ impl<'a> Coordinator<'a> {
                 }
             }
         }
-        self.conclude(request, out.take_bytes(), nanos)
+        self.conclude(kind, out.take_bytes(), nanos)
     }
 
     /// Returns `reply` as the outcome. For a transaction, it also counts the EXEC.
-    fn conclude(&mut self, request: &Distributed, reply: Vec<u8>, nanos: u64) -> Outcome {
-        if request.kind == RequestKind::Transaction {
+    fn conclude(&mut self, kind: RequestKind, reply: Vec<u8>, nanos: u64) -> Outcome {
+        if kind == RequestKind::Transaction {
             let (row, args) = exec();
             let cost = Cost { nanos, reply: reply.len() };
-            self.with_site(|context| {
+            self.count(|context| {
                 record::count(context, row, cost);
                 record::ran(context, row, args.as_args(), cost);
             });
@@ -622,8 +641,15 @@ impl<'a> Coordinator<'a> {
             (RequestKind::Single, Some((row, _))) => (*row, why.clone()),
             _ => (exec().0, error::exec_refused(why)),
         };
-        self.with_site(|context| record::refused(context, row, &why));
+        self.count(|context| record::refused(context, row, &why));
         Outcome::Answered(why.to_reply())
+    }
+
+    /// Has `work` record a command in the statistics, if the request is counted here.
+    fn count(&mut self, work: impl FnOnce(&mut RequestContext)) {
+        if self.is_counted {
+            self.with_site(work);
+        }
     }
 
     /// Calls `work` with a context for the client. Whatever it writes as a reply is dropped.
@@ -632,6 +658,13 @@ impl<'a> Coordinator<'a> {
             self.origin.net.worker().with_site_in_batch(&mut self.client, &mut Output::new(self.proto), work);
         self.connection.commands += std::mem::take(&mut self.client.commands);
         result
+    }
+}
+
+/// In warm mode, waits until the upstream servers have the changes of a committed `request`.
+async fn await_upstream(attempt: &mut Attempt, request: &Distributed) {
+    if attempt.state().upstreams.warm() != 0 && !request.changes_nothing() {
+        Box::pin(attempt.await_upstream()).await;
     }
 }
 

@@ -11,6 +11,7 @@
 use super::codec::Protocol;
 use crate::engine::context::Prefetched;
 use crate::engine::keys::Located;
+use crate::engine::place::order::Following;
 use crate::engine::table;
 use crate::engine::table::command::flag;
 use crate::state::State;
@@ -47,6 +48,8 @@ struct Found {
     db: usize,
     /// Whether another node will answer it, so that its entry is of no use.
     is_elsewhere: bool,
+    /// What the rest of its input uses. Only a cluster needs to know.
+    following: Following,
 }
 
 impl Found {
@@ -60,7 +63,16 @@ impl Found {
     #[inline]
     fn of_key(db: usize, key: Option<&[u8]>) -> Found {
         let foreseen = Prefetched { row: None, key: key.map(Located::new) };
-        Found { at: 0, end: 0, spans: (0, 0), foreseen, after_key: 0, db, is_elsewhere: false }
+        Found {
+            at: 0,
+            end: 0,
+            spans: (0, 0),
+            foreseen,
+            after_key: 0,
+            db,
+            is_elsewhere: false,
+            following: Following::Unknown,
+        }
     }
 }
 
@@ -100,6 +112,8 @@ pub struct Next<'a> {
     pub(crate) end: usize,
     /// What was computed for it.
     pub(crate) foreseen: &'a Prefetched,
+    /// What the requests behind it use, if there are any.
+    pub(crate) following: Following,
 }
 
 impl<'a> Ahead<'a> {
@@ -147,7 +161,12 @@ impl<'a> Ahead<'a> {
         let found = self.found.get(self.passed)?;
         self.passed += 1;
         let spans = &self.spans[found.spans.0 as usize..found.spans.1 as usize];
-        Some(Next { args: Args::new(self.bytes, spans), end: found.end - start, foreseen: &found.foreseen })
+        Some(Next {
+            args: Args::new(self.bytes, spans),
+            end: found.end - start,
+            foreseen: &found.foreseen,
+            following: found.following,
+        })
     }
 
     /// Makes the request at `at` in the bytes the next one, or leaves none.
@@ -161,6 +180,9 @@ impl<'a> Ahead<'a> {
         self.passed = 0;
         self.find(db, at);
         if self.found.len() > 1 {
+            if state.cluster.is_on() {
+                self.note_following();
+            }
             if state.cluster.is_on() && !self.reads_copies {
                 let (map, me) = (state.cluster.local_map(), state.cluster.me());
                 for found in &mut self.found {
@@ -171,6 +193,25 @@ impl<'a> Ahead<'a> {
                 }
             }
             fetch(state, &mut self.found, self.bytes, &self.spans);
+        }
+    }
+
+    /// Tells each request that was found what the later ones of its input use.
+    fn note_following(&mut self) {
+        let last_end = self.found.last().map_or(0, |last| last.end);
+        let mut inputs = &self.inputs[..self.inputs.partition_point(|input| input.range.start < last_end)];
+        let mut following = Following::Unknown;
+        for found in self.found.iter_mut().rev() {
+            while let [earlier @ .., last] = inputs
+                && last.range.start > found.at
+            {
+                inputs = earlier;
+            }
+            if inputs.last().is_some_and(|input| input.range.end == found.end) {
+                following = Following::Nothing;
+            }
+            found.following = following;
+            following = following.with(found.foreseen.key.map(|key| key.partition));
         }
     }
 
@@ -204,6 +245,7 @@ impl<'a> Ahead<'a> {
                         after_key: key.map_or(0, |key| count - key - 1) as u8,
                         db,
                         is_elsewhere: false,
+                        following: Following::Unknown,
                     }
                 }
                 Protocol::Memcache => {

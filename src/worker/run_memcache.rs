@@ -8,6 +8,7 @@ use super::prefetch::{Ahead, Input};
 use crate::command::memcache::{self, Progress};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::words_and_data;
+use crate::engine::place::order::Following;
 use crate::engine::record::{self, memcached_errors};
 use crate::state::clients::client_flag;
 use shoal_protocol::memcache::{Request, RequestParser, binary};
@@ -103,18 +104,20 @@ fn run_text(
             Ok(None) => break,
             Ok(Some((request, len))) => {
                 let found = ahead.next(context.state, context.client.db, consumed);
+                let following = found.as_ref().map_or(Following::Unknown, |found| found.following);
                 context.client.request.located = found.and_then(|found| found.foreseen.key);
                 let raw = &bytes[consumed..consumed + len];
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
                 // Requests that authenticate contain secrets.
                 let (is_known, forwarded) =
                     (context.client.authenticated, context.client.pipeline.forwarded.len());
-                context.client.request.bytes_behind = bytes.len() - consumed - len;
+                context.client.request.following = following.unless_last(consumed + len == bytes.len());
                 let flow = memcache::call(context, &request, raw, progress);
                 context.client.request.located = None;
                 match flow {
                     Flow::Next => {
                         *progress = Progress::Fresh;
+                        context.client.request.end();
                         if !before.is_skipping() {
                             count_text(context, &request, mark);
                         }
@@ -158,10 +161,12 @@ fn run_binary(
             Ok(Some((frame, len))) => {
                 let (began_ns, mark) = (context.clock.now_ns(), context.out.mark());
                 let forwarded = context.client.pipeline.forwarded.len();
-                context.client.request.bytes_behind = bytes.len() - consumed - len;
+                context.client.request.following =
+                    Following::Unknown.unless_last(consumed + len == bytes.len());
                 match memcache::call_binary(context, &frame, &bytes[consumed..consumed + len], progress) {
                     Flow::Next => {
                         *progress = Progress::Fresh;
+                        context.client.request.end();
                         if !matches!(frame.request, binary::Request::Ignored) {
                             count(context, mark);
                         }

@@ -7,6 +7,7 @@ use crate::command::cluster::sentinel;
 use crate::config::id;
 use crate::engine::client::screening::{self, Screening};
 use crate::engine::context::{Flow, Prefetched, RequestContext};
+use crate::engine::place::order::Following;
 use crate::engine::settle::unconfirmed::Before;
 use crate::engine::table::command::flag;
 use crate::engine::{self, table};
@@ -46,14 +47,13 @@ pub(crate) fn run(
         let flow = if is_sentinel {
             sentinel::port::call(context, request.args)
         } else if context.state.confirms_replies() {
-            context.client.request.bytes_behind = bytes.len() - request.end;
+            context.client.request.following = request.following.unless_last(request.end == bytes.len());
             call_unconfirmed(context, &request, &bytes[consumed..request.end])
         } else {
             engine::call(context, request.args, request.foreseen)
         };
         match flow {
-            // What its ticket holds back must not wait for a slow script behind it.
-            Flow::Next => context.client.request.ticket = None,
+            Flow::Next => context.client.request.end(),
             unfinished => return (consumed, Turn::after(unfinished, context.client)),
         }
         consumed = request.end;
@@ -136,6 +136,7 @@ fn parse<'a>(
         args: parser.args(rest),
         end: at + parsed.consumed,
         foreseen: &Prefetched { row: None, key: None },
+        following: Following::Unknown,
     }))
 }
 

@@ -1,6 +1,7 @@
 //! Housekeeping of a worker's partitions, a little at a time.
 
 use super::Worker;
+use crate::cluster::gateways::is_gateway;
 use crate::command::memcache;
 use crate::config::id;
 use crate::process::{until_due, uptime_ns};
@@ -68,6 +69,7 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
             let patience = state.cluster.stretched(monitors::PATIENCE);
             state.monitors.tick(patience.as_millis() as u64 * TICKS_PER_SECOND / 1000);
             take_figures(state);
+            note_distance(&worker);
             sweep_readers(state).await;
             ticks += 1;
             if ticks.is_multiple_of(TICKS_PER_SECOND) {
@@ -112,6 +114,13 @@ pub async fn run(worker: Rc<Worker>, workers: usize) {
         }
         worker.state.settle_tracking();
     }
+}
+
+fn note_distance(worker: &Worker) {
+    let links = worker.links.borrow();
+    let open = links.iter().filter(|(node, link)| !is_gateway(**node) && link.closed().is_none());
+    let farthest = open.map(|(_, link)| link.round_trip_ns()).try_fold(0, |max, ns| Some(ns?.max(max)));
+    worker.state.cluster.distance_ns.store(farthest.unwrap_or(0), Ordering::Relaxed);
 }
 
 /// Counts the memory of the partitions of `worker`, as far as nobody has. That takes long for a database that has just

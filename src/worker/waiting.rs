@@ -61,8 +61,6 @@ impl Worker {
         request: &mut InFlight,
         is_over: impl FnMut(&mut Context<'_>) -> bool,
     ) {
-        // It keeps the horizon of its first wait, so that later ordered transactions cannot starve it.
-        request.horizon.get_or_insert_with(|| self.state.cluster.horizon());
         self.wait_unless(request.ticket.as_mut().expect("a request that waits has one"), is_over).await;
         request.fetches.have_ended();
     }

@@ -4,7 +4,7 @@ mod combined;
 mod failover;
 mod indexes;
 mod operands;
-mod pipelines;
+pub mod pipelines;
 mod renewals;
 mod sweep;
 mod undo;

@@ -528,6 +528,19 @@ fn messages_counts_and_invalidations_pass_between_releases() {
     crate::applications::messages::mixed::check(&cluster);
 }
 
+#[test]
+fn pipelines_get_the_replies_of_one_node_beside_the_previous_release() {
+    let Some(previous) = previous() else { return };
+    let seats = [(); 3].map(|()| Seat::new());
+    let binaries = [&previous, Path::new(BINARY), Path::new(BINARY)];
+    let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], &["--region-auto", "no"]);
+    let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
+    cluster.settle(3);
+    crate::costs::pipelines::assert_items_of_one_node(&cluster.nodes[1]);
+    assert_eq!(pipeline(&mut cluster.nodes[1].connect(), ["FLUSHALL"]), ["+OK"]);
+    crate::costs::pipelines::assert_replies_of_one_node(&cluster.nodes[1..]);
+}
+
 /// In proxy mode, nodes publish and subscribe at the servers.
 #[test]
 fn proxies_of_both_releases_get_each_message_once() {

@@ -1,7 +1,7 @@
 //! Clients that use several keys in one command. What must hold:
 //!
 //! - Clients append unique elements to *journals*, and read these with GET and MGET. That history is strictly serializable, and keeps
-//!   the order of each pipeline for each journal (`tests/it/histories/checker.rs`).
+//!   the order of each pipeline (`tests/it/histories/checker.rs`).
 //! - Other clients set, delete and flush all *twins* together. Whoever reads, counts or lists them finds all or none, with one value.
 //!
 //! Neither holds if all in-sync copies of a partition were lost.
@@ -39,20 +39,26 @@ fn any_reads(w: &mut World, count: usize) -> Vec<Step> {
     (0..count).map(|_| Step::Read { list: any_journal(w), seen: None }).collect()
 }
 
-/// Appends alone or in a transaction. A single read follows at once, at another node: that shows when the append took effect.
+/// Appends in a pipeline or a transaction. A single read follows at once, at another node: that shows when the append took effect.
 fn append(w: &mut World, session: Session) {
-    let steps = (0..w.rng.usize(1..3)).map(|_| any_append(w)).collect();
-    perform(w, session, vec![steps], |w| {
+    let steps = Vec::from_iter((0..w.rng.usize(1..4)).map(|_| any_append(w)));
+    let requests =
+        if w.chance(50) { vec![steps] } else { steps.into_iter().map(|step| vec![step]).collect() };
+    perform(w, session, requests, |w| {
         let Some(session) = sessions::connect(w) else { return sessions::go_on(w, WRITE_PAUSE_MS, append) };
         let steps = any_reads(w, 1);
         perform(w, session, vec![steps], |w| sessions::go_on(w, WRITE_PAUSE_MS, append));
     });
 }
 
-/// Reads several journals, now and then with further requests in its pipeline.
+/// Reads several journals at once or one by one, now and then with further requests in its pipeline.
 fn read(w: &mut World, session: Session) {
     let count = w.rng.usize(2..5);
-    let mut requests = vec![any_reads(w, count)];
+    let mut requests = if w.chance(60) {
+        vec![any_reads(w, count)]
+    } else {
+        (0..2 * count).map(|_| any_reads(w, 1)).collect()
+    };
     while w.chance(30) {
         let count = w.rng.usize(..3);
         requests.push(if count == 0 { vec![any_append(w)] } else { any_reads(w, count) });
@@ -102,10 +108,7 @@ fn perform(w: &mut World, session: Session, requests: Vec<Vec<Step>>, then: fn(&
                 Said::Nobody => Outcome::Refused,
                 Said::Unknown => Outcome::Unknown,
             };
-            let is_shared = |journal| steps.iter().any(|step| step.list() == Some(journal));
-            let shares_one =
-                |earlier: &usize| history[*earlier].steps.iter().filter_map(Step::list).any(is_shared);
-            let follows = (first..history.len()).filter(shares_one).collect();
+            let follows = (first..history.len()).collect();
             let (sent_us, answered_us) = (replies.sent / 1000, w.now / 1000);
             history.push(Operation { note: lines.join(", "), steps, follows, sent_us, answered_us, outcome });
         }

@@ -1,8 +1,7 @@
 //! Clients that append unique elements to lists and read them, in pipelines, transactions and watched transactions. They also
 //! push to queues, on which other clients block without a timeout. What must hold:
 //!
-//! - The history is strictly serializable, and keeps the order of each pipeline for each list. Queues hand out every element
-//!   once, and in order; the order of two pushes in a pipeline is checked only within a transaction.
+//! - The history is strictly serializable, and keeps the order of each pipeline. Queues hand out every element once, and in order.
 //!   `tests/it/histories/checker.rs` checks that, unless all in-sync copies of a partition were lost.
 //! - In the end, no client stays blocked on a queue that has an element.
 
@@ -238,10 +237,7 @@ pub fn perform(
                 Said::Unknown => Outcome::Unknown,
             };
             let Request { steps, lines, .. } = request;
-            let is_shared = |list| steps.iter().any(|step| step.list() == Some(list));
-            let shares_a_list =
-                |earlier: &usize| history[*earlier].steps.iter().filter_map(Step::list).any(is_shared);
-            let follows = (first..history.len()).filter(shares_a_list).collect();
+            let follows = (first..history.len()).collect();
             let (sent_us, answered_us) = (replies.sent / 1000, w.now / 1000);
             history.push(Operation { note: lines.join(", "), steps, follows, sent_us, answered_us, outcome });
         }

@@ -116,6 +116,8 @@ fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
     let awaited = std::mem::take(&mut state.cluster.awaited);
     state.cluster = Cluster::with_clock_by_hand();
     (state.cluster.awaited, state.cluster.workers) = (awaited, WORKERS);
+    // Near nodes keep the reads of pipelines out of transactions.
+    state.cluster.distance_ns = u64::from(setting.seed % 3 == 1).into();
     Arc::new(state)
 }
 

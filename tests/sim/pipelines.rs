@@ -36,7 +36,7 @@ struct Model {
     edition: u64,
     /// How many of a hundred requests are scripts.
     scripts: u32,
-    /// Whether each of its requests has one key. Others make a pipeline a transaction, and this one is forwarded.
+    /// Whether all its keys lie in one partition. Others make a pipeline a transaction, and this one is forwarded.
     is_plain: bool,
 }
 
@@ -119,8 +119,7 @@ impl Model {
         for db in 0..2 {
             self.db = db;
             exchanges.push((format!("SELECT {db}"), "+OK\r\n".into()));
-            let keys = (0..KEYS)
-                .flat_map(|nth| ["own", "secret"].map(|kind| name(w, kind, self.number * KEYS + nth)));
+            let keys = (0..KEYS).flat_map(|nth| ["own", "secret"].map(|kind| self.nth_key(w, kind, nth)));
             exchanges.extend(keys.map(|key| (format!("GET {key}"), self.get(&key))));
         }
         exchanges
@@ -205,8 +204,12 @@ impl Model {
     }
 
     fn key(&self, w: &mut World, kind: &str) -> String {
-        let number = self.number * KEYS + w.rng.usize(..KEYS);
-        name(w, kind, number)
+        let nth = w.rng.usize(..KEYS);
+        self.nth_key(w, kind, nth)
+    }
+
+    fn nth_key(&self, w: &World, kind: &str, nth: usize) -> String {
+        name(w, &format!("{kind}{}-{nth}-", self.number), self.number + if self.is_plain { 0 } else { nth })
     }
 
     fn get(&self, key: &str) -> String {

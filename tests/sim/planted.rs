@@ -83,6 +83,10 @@ pub enum Fault {
     HasNoHub,
     /// A part of a split read always reports that its keys are unchanged.
     TrustsSplitReads,
+    /// A single read of a pipeline always reports that its key is unchanged.
+    TrustsPipelinedReads,
+    /// A participant runs the appends of a combined transaction backwards.
+    ReversesCombined,
     /// As `CommitsOutOfTurn`, but among bulk commands, so that two MSETs leave a mix.
     MixesBulkWrites,
     /// A participant undoes its part of a bulk write when it is told to commit.
@@ -106,7 +110,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 38] = [
+const FAULTS: [(Fault, &[&str]); 40] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
@@ -142,6 +146,8 @@ const FAULTS: [(Fault, &[&str]); 38] = [
     (Fault::HoldsNoMessages, &["has overtaken"]),
     (Fault::HasNoHub, &["disagree on the order"]),
     (Fault::TrustsSplitReads, &["twins differ", "kind: Cycle"]),
+    (Fault::TrustsPipelinedReads, &["precedes in a pipeline"]),
+    (Fault::ReversesCombined, &["precedes in a pipeline"]),
     (Fault::MixesBulkWrites, &["twins differ"]),
     (Fault::UndoesAtCommit, &["twins differ"]),
     (Fault::MissesFlushes, &["no order explains"]),
@@ -212,10 +218,21 @@ fn miss_flushes(step: &mut Step) {
     }
 }
 
+/// Reverses a `step` of combined requests if these only append, as nobody looks at their replies.
+fn reverse_appends(step: &mut Step) {
+    let appends = |work: &Work| matches!(work, Work::Call(call) if call.args.as_args()[0] == *b"APPEND");
+    let count = step.work.iter().rev().take_while(|work| appends(work)).count();
+    if step.work.iter().any(|work| matches!(work, Work::Combined)) {
+        let start = step.work.len() - count;
+        step.work[start..].reverse();
+    }
+}
+
 /// What node `at` takes a message of a distributed transaction for.
 pub fn misread(w: &World, at: usize, mut ask: Ask) -> Ask {
     match (w.setting.planted, &mut ask) {
         (Some(Fault::MissesFlushes), Ask::Step(step)) => miss_flushes(step),
+        (Some(Fault::ReversesCombined), Ask::Step(step)) => reverse_appends(step),
         (Some(Fault::MissesWatchedChanges), Ask::Step(step)) => miss_watched_changes(w, at, step),
         (Some(Fault::CommitsOutOfTurn | Fault::MixesBulkWrites), Ask::Commit { place, .. })
         | (Some(Fault::RaisesNoHorizons), Ask::Poll { place, .. }) => *place = None,
@@ -232,17 +249,17 @@ pub fn misread(w: &World, at: usize, mut ask: Ask) -> Ask {
     ask
 }
 
-/// The `answer` to a part of a split read, but with keys that have never changed. `None` for any other answer.
-pub fn claim_unchanged(answer: &[u8]) -> Option<Vec<u8>> {
-    // The number of that event, with which the report at the end of such an answer begins.
-    const UNCHANGED: u8 = 11;
-    let (rest, len) = answer.split_last_chunk()?;
-    let (reply, report) = rest.split_at(rest.len().checked_sub(u32::from_le_bytes(*len) as usize)?);
-    let ((UNCHANGED, count, _), others) = postcard::take_from_bytes::<(u8, usize, u64)>(report).ok()? else {
-        return None;
+/// The `answer` to a validated read, but with keys that have not changed for seconds. `None` if it is to stay as it is.
+pub fn claim_unchanged(w: &World, answer: &[u8]) -> Option<Vec<u8>> {
+    let is_meant = match w.setting.planted? {
+        Fault::TrustsSplitReads => !answer.starts_with(b"$"),
+        Fault::TrustsPipelinedReads => answer.starts_with(b"$"),
+        _ => false,
     };
-    let report = [&postcard::to_vec(&(UNCHANGED, count, u64::MAX)).ok()?, others].concat();
-    Some([reply, &report, &(report.len() as u32).to_le_bytes()].concat())
+    // Such an answer ends with a brief report of 16 bytes, which begins with that time.
+    let (reply, report) =
+        answer.split_last_chunk::<16>().filter(|(_, report)| report.ends_with(b"\xfe\xff"))?;
+    is_meant.then(|| [reply, &[0xff; 4], &report[4..]].concat())
 }
 
 /// Has node `at` forget the ordered transaction that it has just been asked to commit.
@@ -359,9 +376,11 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
             crate::catching_up::setting(seed)
         }
-        Fault::TrustsSplitReads | Fault::MixesBulkWrites | Fault::UndoesAtCommit => {
-            Setting::with_workload(seed, Workload::Bulk)
-        }
+        Fault::TrustsSplitReads
+        | Fault::TrustsPipelinedReads
+        | Fault::ReversesCombined
+        | Fault::MixesBulkWrites
+        | Fault::UndoesAtCommit => Setting::with_workload(seed, Workload::Bulk),
         Fault::MissesFlushes => Setting::with_workload(seed, Workload::Flushes),
         Fault::RunsTwice | Fault::DropsAwaitedRecords => losing_answers(Setting { clients: 8, ..usual }),
         // These need one of the stories, and a cluster that suits it.

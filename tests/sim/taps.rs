@@ -110,10 +110,7 @@ pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Fram
             let answer = postcard::from_bytes(&frame.payload).expect("an answer");
             vec![answer_arrives(w, at, conn, frame.id, &ask, answer)]
         }
-        frame::REPLY
-            if w.setting.planted == Some(Fault::TrustsSplitReads)
-                && let Some(payload) = planted::claim_unchanged(&frame.payload) =>
-        {
+        frame::REPLY if let Some(payload) = planted::claim_unchanged(w, &frame.payload) => {
             vec![Frame { payload: payload.into(), ..frame }]
         }
         _ => vec![frame],

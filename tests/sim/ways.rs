@@ -58,7 +58,7 @@ impl Way {
             ],
             Workload::Pipelines => &[Retried, Combined, ScriptStrayed, ReadLocally],
             Workload::Lists | Workload::Messages => &[Retried, Combined],
-            Workload::Bulk => &[Locked, ReadOnly, ReadLocally],
+            Workload::Bulk => &[Locked, Combined, ReadOnly, ReadLocally],
             Workload::Flushes => &[Retried, Compressed],
         }
     }

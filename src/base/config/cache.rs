@@ -49,7 +49,7 @@ pub struct Cache {
     pub acks_at_once: Option<bool>,
     /// Whether replicas answer reads.
     pub reads_locally: Option<bool>,
-    /// Whether each write waits for the earlier ones of its pipeline.
+    /// Whether `pipeline-order` is `all`, which has no effect.
     pub orders_all_writes: Option<bool>,
     pub compresses: Option<bool>,
     pub sharded: Option<bool>,

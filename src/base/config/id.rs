@@ -191,8 +191,6 @@ pub const ACK: Id = Id::of("ack");
 #[doc(hidden)]
 pub const READ_FROM: Id = Id::of("read-from");
 #[doc(hidden)]
-pub const PIPELINE_ORDER: Id = Id::of("pipeline-order");
-#[doc(hidden)]
 pub const GATHER_CLIENTS: Id = Id::of("gather-clients");
 #[doc(hidden)]
 pub const REGION_AUTO: Id = Id::of("region-auto");

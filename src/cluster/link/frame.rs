@@ -31,7 +31,7 @@ pub(super) const KEPT: usize = 1 << 20;
 /// Frame kinds from here on belong to the link itself.
 pub(crate) const FIRST_OWN_KIND: u8 = 0xf0;
 
-/// Asks the peer for a [`PONG`].
+/// Asks the peer for a [`PONG`] with the same id, which is 0 or the time. A node of 0.4.0 always answers with 0.
 pub(super) const PING: u8 = 0xf0;
 /// Shows that this side is alive.
 pub(super) const PONG: u8 = 0xf1;

@@ -118,6 +118,8 @@ struct State {
     /// The number of requests so far.
     requests: u64,
     meter: Meter,
+    /// The shortest time that a ping has taken.
+    round_trip_ns: Option<u64>,
     pending: Pending,
     /// Whether a task waits for space in the queue.
     starved: bool,
@@ -147,6 +149,7 @@ impl Sender {
             is_write_awaited: false,
             requests: 0,
             meter: Meter::default(),
+            round_trip_ns: None,
             pending: Pending::default(),
             starved: false,
             closed: None,
@@ -444,6 +447,11 @@ impl Sender {
         self.shared.state.lock().backlog()
     }
 
+    /// The time of a round trip when neither side is busy, once that is known.
+    pub fn round_trip_ns(&self) -> Option<u64> {
+        self.shared().state.lock().round_trip_ns
+    }
+
     /// What the link has carried.
     pub fn traffic(&self) -> Traffic {
         self.shared.state.lock().meter.traffic
@@ -652,6 +660,11 @@ impl Shared {
         let _ = state.append(kind, id, |_| {});
         state.meter.chatter_bytes += frame::HEADER as u64;
         state.task = task;
+    }
+
+    pub(super) fn note_round_trip(&self, ns: u64) {
+        let shortest = &mut self.state.lock().round_trip_ns;
+        *shortest = Some(shortest.map_or(ns, |earlier| earlier.min(ns)));
     }
 
     /// Ends the link; the first reason is kept.

@@ -4,6 +4,7 @@ use super::verdict::Warnings;
 use crate::cluster::declared::{Item, Origin, Reason, Record, Values, fingerprint};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::command::server::declared;
+use crate::config::table::Id;
 use crate::ordered::{CollectTree, VecMap, VecSet};
 use crate::state::State;
 use crate::state::acl::DEFAULT;
@@ -39,7 +40,8 @@ impl Records {
         if items.iter().any(|item| matches!(item, Item::User(_))) || in_effect.keys().any(is_from_file) {
             items.extend(in_effect.keys().filter(|item| matches!(item, Item::User(name) if name != DEFAULT)));
         }
-        for item in items.into_iter().filter(|item| !declared::is_per_node(map, item)) {
+        let is_inert = |item: &Item| matches!(item, Item::Directive(name) if Id::find(name).is_some_and(|id| id.row().inert));
+        for item in items.into_iter().filter(|item| !declared::is_per_node(map, item) && !is_inert(item)) {
             let declared =
                 self.0.iter().map(|(node, record)| (*node, record.fingerprints.get(item).copied()));
             // A witness serves no keys, so its files need not repeat the others'.

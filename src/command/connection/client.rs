@@ -34,7 +34,7 @@ const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 pub(crate) const COMMANDS: &[Command] = &[command("client", -2, Group::Connection, container).fact(Fact::OfSentinel).fact(Fact::KeepsCaching)
     .doc("2.4.0", "", "A container for client connection commands.")
     .subcommands(&[
-        sub("client|caching", 3, tracking::caching).flags(OWN).doc(
+        sub("client|caching", 3, tracking::caching).fact(Fact::SetsRequester).flags(OWN).doc(
             "6.0.0",
             "<YES | NO>",
             "Instructs the server whether to track the keys in the next request.",
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[command("client", -2, Group::Connectio
             .flags(ADMIN)
             .history(&[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")])
             .doc("2.9.50", "timeout [WRITE | ALL]", "Suspends commands processing."),
-        sub("client|reply", 3, reply).flags(OWN.or(flag::NO_MULTI)).doc(
+        sub("client|reply", 3, reply).fact(Fact::SetsRequester).flags(OWN.or(flag::NO_MULTI)).doc(
             "3.2.0",
             "<ON | OFF | SKIP>",
             "Instructs the server whether to reply to commands.",

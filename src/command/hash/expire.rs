@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "key FIELDS numfields field [field ...]",
         "Returns the expiration time of fields of a hash as a Unix timestamp.",
     ),
-    command("hgetdel", -5, Group::Hash, hgetdel).fact(Fact::Releases).exports(ForFollowers::Fields { step: 1 })
+    command("hgetdel", -5, Group::Hash, hgetdel).exports(ForFollowers::Fields { step: 1 })
         .flags(WRITE)
         .keys(spec::ACCESS_DELETE)
         .complexity("O(N)")

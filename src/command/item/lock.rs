@@ -36,7 +36,7 @@ pub(crate) const LOCK: &str = "item.lock";
 
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
-    command("item.break", 2, Group::Generic, item_break).fact(Fact::Releases).fact(Fact::UsesExtras)
+    command("item.break", 2, Group::Generic, item_break).fact(Fact::UsesExtras)
         .flags(CHANGE.or(flag::FAST))
         .keys(spec::UPDATE)
         .categories(FOR_ADMINISTRATORS)
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "Sets the remaining time of a lock that has the given handle.",
     ),
     // It is not refused when memory is used up, as the key would stay locked. The lock before it is.
-    command("item.unlock", -3, Group::String, item_unlock).fact(Fact::Releases).fact(Fact::UsesExtras).flags(CHANGE).keys(spec::UPDATE).doc(
+    command("item.unlock", -3, Group::String, item_unlock).fact(Fact::UsesExtras).flags(CHANGE).keys(spec::UPDATE).doc(
         SINCE,
         "key handle [VALUE value] [NX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [TAGS tag-count tag [tag ...]]",
         "Ends a lock that has the given handle, optionally after changing the key.",

@@ -7,8 +7,7 @@
 use super::admin;
 use super::item::{self, Outcome, Storing, Uncounted, Value, Version};
 use super::stats::{self, Form};
-use super::{MEMCACHED_VERSION, Progress, on_key, refuse_large};
-use crate::engine::admit::memory::make_room;
+use super::{Lent, MEMCACHED_VERSION, Progress, has_room, on_key, refuse_large};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::Keys;
 use crate::state::memcache::Count;
@@ -59,22 +58,27 @@ pub(super) fn decline(context: &mut RequestContext, frame: &Frame, status: Statu
 }
 
 /// Runs a request, or continues it according to `progress`.
-pub(super) fn run(context: &mut RequestContext, frame: &Frame, progress: &mut Progress) -> Flow {
+pub(super) fn run<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
+    frame: &Frame,
+    progress: &mut Progress,
+) -> Flow {
     let tag = frame.tag;
     match frame.request {
-        Request::Get { key, with_key } => return read(context, frame, key, None, true, with_key),
+        Request::Get { key, with_key } => return read(context, lent, frame, key, None, true, with_key),
         Request::Touch { key, exptime, with_value, with_key } => {
-            return read(context, frame, key, Some(exptime), with_value, with_key);
+            return read(context, lent, frame, key, Some(exptime), with_value, with_key);
         }
-        Request::Store { .. } => return store(context, frame),
+        Request::Store { .. } => return store(context, lent, frame),
         Request::Delete { key, compare } => {
             let access = if compare.is_some() { Access::Update } else { Access::Delete };
-            return on_key(context, key, access, |keys, out| {
+            return on_key(context, lent, key, access, |keys, out| {
                 let deleted = item::delete_version(keys, key, compare);
                 finish(out, frame, deleted.map(|()| 0).map_err(uncounted));
             });
         }
-        Request::Arith { .. } => return count(context, frame),
+        Request::Arith { .. } => return count(context, lent, frame),
         Request::TooLarge { key, evict } => {
             if !refuse_large(context, key, evict) {
                 return Flow::Contended;
@@ -139,8 +143,9 @@ fn uncounted(why: Uncounted) -> Status {
 }
 
 /// `get`, `touch`, `gat` and their variants.
-fn read(
-    context: &mut RequestContext,
+fn read<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
     frame: &Frame,
     key: &[u8],
     exptime: Option<u32>,
@@ -149,7 +154,7 @@ fn read(
 ) -> Flow {
     let (tag, wire_key) = (frame.tag, with_key.then_some(key));
     let access = if exptime.is_some() { Access::Update } else { Access::Read };
-    on_key(context, key, access, |keys, out| {
+    on_key(context, lent, key, access, |keys, out| {
         let found = item::read(keys, key, true, exptime.is_some(), |found| {
             let (flags, cas) = (found.client_flags, found.cas);
             match found.value {
@@ -178,7 +183,7 @@ fn read(
 }
 
 /// `set`, `add`, `replace`, `append`, `prepend`.
-fn store(context: &mut RequestContext, frame: &Frame) -> Flow {
+fn store<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, frame: &Frame) -> Flow {
     let Request::Store { verb, key, flags, exptime, compare, data } = frame.request else {
         unreachable!("the caller matched it")
     };
@@ -192,7 +197,7 @@ fn store(context: &mut RequestContext, frame: &Frame) -> Flow {
         invalidate: false,
         vivify: false,
     };
-    item::store(context, key, &storing, |out, stored| {
+    item::store(context, lent, key, &storing, |out, stored| {
         let result = stored.map_err(status).and_then(|stored| match stored.outcome {
             Outcome::Stored => Ok(stored.version),
             Outcome::Exists => Err(Status::Exists),
@@ -208,11 +213,11 @@ fn store(context: &mut RequestContext, frame: &Frame) -> Flow {
 }
 
 /// `increment`, `decrement`
-fn count(context: &mut RequestContext, frame: &Frame) -> Flow {
+fn count<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, frame: &Frame) -> Flow {
     let Request::Arith { key, delta, decr, create, compare } = frame.request else {
         unreachable!("the caller matched it")
     };
-    let has_room = create.is_none() || make_room(context);
+    let has_room = create.is_none() || has_room(context, &lent);
     let count_here = |keys: &mut Keys| {
         let number = match item::count(keys, key, delta, decr, compare.unwrap_or(0)).map_err(status)? {
             Ok(number) => number,
@@ -230,7 +235,7 @@ fn count(context: &mut RequestContext, frame: &Frame) -> Flow {
         };
         Ok((number, item::give_version(keys, key, Version::Now)))
     };
-    on_key(context, key, Access::Update, |keys, out| match count_here(keys) {
+    on_key(context, lent, key, Access::Update, |keys, out| match count_here(keys) {
         Ok(_) if frame.quiet => {}
         Ok((number, cas)) => write::number(out, frame.tag, number, cas),
         Err(status) => write::error(out, frame.tag, status),

@@ -5,16 +5,19 @@
 
 use super::Progress;
 use crate::cluster::metadata::NodeId;
+use crate::engine::client::Client;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::page::Page;
-use crate::engine::memcache::{DELETE, part};
+use crate::engine::memcache::{self, part};
 use crate::engine::place::await_transactions;
 use crate::engine::place::forwarded::{
     Forwarded, Part, Parts, Requester, Target, Validation, by_primary, may_read_twice,
 };
 use crate::engine::place::leased::{self, ItemRead};
-use crate::engine::place::{owes, waves};
+use crate::engine::place::order::{self, Grouping, Keyed, When};
+use crate::engine::place::owes;
 use crate::engine::table::command::Merge;
+use crate::state::State;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::memcache::Count;
@@ -25,6 +28,9 @@ use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::Proto;
 use smallvec::SmallVec;
+
+/// The opcode of `delete` in the binary protocol.
+const DELETE: u8 = 0x04;
 
 /// Forwards a request of the text protocol, whose bytes are `raw`; `None` if it is to run on this node. Keys that this node has
 /// already answered are not forwarded.
@@ -39,6 +45,9 @@ pub(super) fn text(
         return None;
     }
     context.client.request.item_read = item_read(request);
+    if let Request::FlushAll { delay, noreply } = *request {
+        return flush_all(context, delay, raw, noreply);
+    }
     if context.client.is_peer() {
         return None;
     }
@@ -47,10 +56,7 @@ pub(super) fn text(
     {
         return Some(Flow::Wait(ticket));
     }
-    if matches!(request, Request::Gat { .. }) && waves::items::is_wide_change_held(context, raw) {
-        return Some(Flow::Contended);
-    }
-    route(context, request, raw, progress.answered()).then_some(Flow::Next)
+    route(context, request, raw, progress.answered())
 }
 
 /// What a request shows of its items, if a copy may answer it.
@@ -82,10 +88,10 @@ fn await_report(context: &RequestContext, request: &Request) -> Option<Ticket> {
 }
 
 #[cold]
-fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: usize) -> bool {
+fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: usize) -> Option<Flow> {
     let mut scratch = KeyScratch::default();
     let earlier = context.client.pipeline.forwarded.len();
-    let is_forwarded = match request {
+    let flow = match request {
         Request::Get { keys, with_cas } => {
             let verb = if *with_cas { "gets" } else { "get" };
             several(context, *keys, answered, verb, raw)
@@ -95,14 +101,18 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
             several(context, *keys, answered, &format!("{verb} {exptime}"), raw)
         }
         Request::TooLarge { key, evict, noreply } => {
-            let gone = !evict || remove(context, key.decode(&mut scratch));
-            if gone {
+            let flow = if *evict { remove(context, key.decode(&mut scratch)) } else { Some(Flow::Next) };
+            if flow == Some(Flow::Next) {
                 note_too_large(context);
                 super::say(context.out, *noreply, Fault::TooLarge.line());
             }
-            gone
+            flow
         }
-        _ => request.key(&mut scratch).is_some_and(|key| one(context, key, raw, super::writes(request))),
+        Request::MetaNoop | Request::Version | Request::Invalid(_) | Request::Ignored => None,
+        _ => match request.key(&mut scratch) {
+            Some(key) => one(context, key, raw, super::writes(request)),
+            None => after_all(context),
+        },
     };
     if request.noreply() {
         // Not even a failure to forward is reported.
@@ -110,31 +120,39 @@ fn route(context: &mut RequestContext, request: &Request, raw: &[u8], answered: 
             .iter_mut()
             .for_each(|forwarded| forwarded.is_silent = true);
     }
-    is_forwarded
+    flow
+}
+
+/// Has a request without a key, such as `stats`, wait until all earlier ones have taken effect.
+fn after_all(context: &RequestContext) -> Option<Flow> {
+    order::has_unfinished(context.client).then_some(Flow::Contended)
 }
 
 /// Forwards a request of the binary protocol, like [`text`].
 #[inline]
-pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
-    context.state.cluster.is_on() && route_binary(context, frame, raw)
+pub(super) fn binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> Option<Flow> {
+    if context.state.cluster.is_on() { route_binary(context, frame, raw) } else { None }
 }
 
 #[cold]
-fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> bool {
-    let is_read = matches!(frame.request, binary::Request::Get { .. });
+fn route_binary(context: &mut RequestContext, frame: &Frame, raw: &[u8]) -> Option<Flow> {
+    use binary::Request;
+    let is_read = matches!(frame.request, Request::Get { .. });
     context.client.request.item_read = is_read.then_some(ItemRead::Version);
     match (&frame.request, frame.request.key()) {
-        _ if context.client.is_peer() => false,
+        (Request::FlushAll { exptime }, _) => flush_all(context, (*exptime).into(), raw, false),
+        _ if context.client.is_peer() => None,
         (_, Some(key)) => one(context, key, raw, super::binary::writes(&frame.request)),
-        (binary::Request::TooLarge { key, evict: true }, None) => {
-            let gone = remove(context, key);
-            if gone {
+        (Request::TooLarge { key, evict: true }, None) => {
+            let flow = remove(context, key);
+            if flow == Some(Flow::Next) {
                 note_too_large(context);
                 super::binary::decline(context, frame, Status::TooLarge);
             }
-            gone
+            flow
         }
-        _ => false,
+        (Request::Noop | Request::Version | Request::Ignored, _) => None,
+        _ => after_all(context),
     }
 }
 
@@ -142,7 +160,7 @@ fn note_too_large(context: &RequestContext) {
     [Count::Requests, Count::StoreTooLarge].into_iter().for_each(|count| context.stats.memcache.add(count));
 }
 
-/// Whether this node currently serves `key` of this `partition`, and no forwarded request has to run first.
+/// Whether this node currently serves `key` of this `partition`.
 fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
     if !context.state.cluster.leads(partition) {
         let may_read_copies = context.state.cluster.read_leases.allows(context.client.db);
@@ -151,51 +169,93 @@ fn is_served(context: &RequestContext, partition: u8, key: &[u8]) -> bool {
             guard.is_some_and(|guard| leased::may_read_item(context, key, read, &[(partition, guard)]))
         });
     }
-    !context.client.pipeline.queues_own()
-        // A locked partition may be served here; this is checked again when it is entered.
-        && context.state.keyspace.try_enter(partition).is_none_or(|guard| guard.is_led() && !context.state.cluster.is_stuck(&guard))
+    // A locked partition may be served here; this is checked again when it is entered.
+    let guard = context.state.keyspace.try_enter(partition);
+    guard.is_none_or(|guard| guard.is_led() && !context.state.cluster.is_stuck(&guard))
         && context.state.cluster.has_lease()
 }
 
-/// Forwards a request for one key, which may change it if `writes` is set.
-fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> bool {
-    let partition = context.state.keyspace.partition_of(context.client.db, key);
-    let wave = if writes { waves::items::of_change(context, raw, partition) } else { 0 };
-    // A large value is staged at the replicas on the way of a forwarded request.
-    let elsewhere = wave > 0 || !is_served(context, partition, key) || is_worth_staging(raw.len());
-    if elsewhere {
-        let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
-        let may_read_copy = leased::may_ask_copy(context) && context.client.request.item_read.is_some();
-        push(context, SmallVec::from([part]), Merge::Only, wave).may_read_copy = may_read_copy;
-    } else if writes {
-        waves::items::note_own_change(context, raw, partition);
+/// The keys of a request, and their partition if they have only one.
+struct Items<I> {
+    keys: I,
+    partition: Option<u8>,
+}
+
+impl<'k, I: Iterator<Item = &'k [u8]> + Clone> Keyed for Items<I> {
+    fn is_replicated_from_here(&self, state: &State) -> bool {
+        self.partition.is_some_and(|number| state.cluster.leads(number) && state.cluster.is_copied(number))
     }
-    elsewhere
+
+    fn sees_unconfirmed(&self, state: &State) -> bool {
+        let may_matter =
+            |number: &u8| state.cluster.read_leases.are_granted() && state.cluster.leads(*number);
+        self.partition.filter(may_matter).is_some_and(|number| {
+            let partition = state.keyspace.try_enter(number);
+            partition.is_none_or(|it| self.keys.clone().any(|key| leased::is_unconfirmed(state, &it, key)))
+        })
+    }
+
+    fn has_home(&self, state: &State, db: usize) -> bool {
+        let sharding = state.keyspace.sharding();
+        sharding.has_regions(db) && self.keys.clone().any(|key| sharding.home_of(db, key).is_some())
+    }
+
+    fn is_combinable(&self, state: &State) -> bool {
+        memcache::is_combinable(state)
+    }
+
+    fn is_redirected(&self, _: &State, _: &Client) -> bool {
+        false
+    }
+}
+
+impl<'k, I: Iterator<Item = &'k [u8]> + Clone> Items<I> {
+    /// When their request may run, and with which others it may be sent.
+    fn order(&self, context: &mut RequestContext) -> (When, Grouping) {
+        let is_read =
+            context.client.request.item_read.is_some() && may_read_twice(context.state, context.client.db);
+        let grouping = Grouping { partition: self.partition, is_read };
+        let when =
+            if order::is_alone(context.client) { When::Now } else { order::when(context, grouping, self) };
+        (when, grouping)
+    }
+}
+
+/// Forwards a request for one key, which may change it if `writes` is set.
+fn one(context: &mut RequestContext, key: &[u8], raw: &[u8], writes: bool) -> Option<Flow> {
+    let partition = context.state.keyspace.partition_of(context.client.db, key);
+    let (when, grouping) = Items { keys: std::iter::once(key), partition: Some(partition) }.order(context);
+    match when {
+        When::Afterwards => return Some(Flow::Contended),
+        // A large value is staged at the replicas on the way of a forwarded request.
+        When::Now if is_served(context, partition, key) && !is_worth_staging(raw.len()) => return None,
+        When::Now | When::Deferred => {}
+    }
+    let part = Part { is_recorded: writes, ..part(Target::Partition(partition), raw, !writes) };
+    let may_read_copy = leased::may_ask_copy(context) && context.client.request.item_read.is_some();
+    let request = push(context, SmallVec::from([part]), Merge::Only);
+    (request.may_read_copy, request.grouping) = (may_read_copy, grouping);
+    Some(Flow::Next)
 }
 
 /// Deletes the old item of an oversized value on another node; the original request cannot be forwarded,
 /// because its data was skipped. Uses the binary protocol, in which a key may contain any bytes, including
 /// line ends.
-fn remove(context: &mut RequestContext, key: &[u8]) -> bool {
-    let elsewhere = one(context, key, &binary_delete(key), true);
-    if elsewhere && let Some(request) = context.client.pipeline.forwarded.last_mut() {
+fn remove(context: &mut RequestContext, key: &[u8]) -> Option<Flow> {
+    let flow = one(context, key, &binary_delete(key), true);
+    if flow == Some(Flow::Next)
+        && let Some(request) = context.client.pipeline.forwarded.last_mut()
+    {
         (request.is_silent, request.is_counted) = (true, false);
     }
-    elsewhere
+    flow
 }
 
 /// The request of the binary protocol that deletes `key`, which has at most 250 bytes.
 pub(crate) fn binary_delete(key: &[u8]) -> Vec<u8> {
     let len = key.len() as u16;
-    [
-        &[binary::MAGIC, DELETE[0]][..],
-        &len.to_be_bytes(),
-        &[0; 4],
-        &u32::from(len).to_be_bytes(),
-        &[0; 12],
-        key,
-    ]
-    .concat()
+    [&[binary::MAGIC, DELETE][..], &len.to_be_bytes(), &[0; 4], &u32::from(len).to_be_bytes(), &[0; 12], key]
+        .concat()
 }
 
 /// Whether a client's `get` of several keys would see a change of `key` that a replica lacks. Only a forwarded one can wait for that under
@@ -207,20 +267,35 @@ pub(super) fn may_tear(context: &RequestContext, partition: &Partition, key: &[u
 }
 
 /// Forwards a `get` of the keys after the first `answered` ones.
-fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &str, raw: &[u8]) -> bool {
+fn several(
+    context: &mut RequestContext,
+    keys: Tokens,
+    answered: usize,
+    verb: &str,
+    raw: &[u8],
+) -> Option<Flow> {
     let (state, db, reads) = (context.state, context.client.db, verb.len() <= "gets".len());
     let mut rest = keys;
     if let (0, Some(only), None) = (answered, rest.next(), rest.next()) {
         return one(context, only, raw, !reads);
     }
+    let mut partitions = keys.skip(answered).map(|key| state.keyspace.partition_of(db, key));
+    let only = partitions.next().filter(|first| partitions.all(|other| other == *first));
+    let (when, grouping) = Items { keys: keys.skip(answered), partition: only }.order(context);
+    if when == When::Afterwards {
+        return Some(Flow::Contended);
+    }
     let may_run_here = |key| {
         let number = state.keyspace.partition_of(db, key);
         let may_tear =
             || state.keyspace.try_enter(number).is_some_and(|partition| may_tear(context, &partition, key));
-        is_served(context, number, key) && !(state.cluster.read_leases.are_granted() && may_tear())
+        // Only a transaction gives the replicas all changes of several partitions, or none.
+        is_served(context, number, key)
+            && !(state.cluster.read_leases.are_granted() && may_tear())
+            && (reads || only.is_some() || !state.cluster.is_copied(number))
     };
-    if keys.skip(answered).all(may_run_here) {
-        return false;
+    if when == When::Now && keys.skip(answered).all(may_run_here) {
+        return None;
     }
     let (map, mut count) = (state.cluster.local_map(), 0);
     let mut by_node: Vec<(NodeId, u8, Vec<u8>, Vec<usize>)> = Vec::new();
@@ -250,29 +325,23 @@ fn several(context: &mut RequestContext, keys: Tokens, answered: usize, verb: &s
         })
         .collect();
     let merge = if is_one { Merge::Only } else { Merge::Items };
-    let validation = Validation::of(state, count).filter(|_| reads);
-    let is_optimistic = may_read_twice(state, db);
-    push(context, parts, merge, 0).validation = validation.map(|usual| Validation { is_optimistic, ..usual });
-    // Later requests must not overtake it.
-    context.client.pipeline.ends_batch |= validation.is_some() && !is_optimistic;
-    context.client.pipeline.waves.has_wide = true;
-    true
+    let request = push(context, parts, merge);
+    request.grouping = grouping;
+    request.validation = Validation::of(count).filter(|_| reads && only.is_none());
+    Some(Flow::Next)
 }
 
 /// Sends `flush_all` to every node, which deletes the items of its partitions immediately or after the delay.
 /// `None` if it is to run here.
 #[cold]
-pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
-    if !context.state.cluster.is_on() {
-        return None;
-    }
+fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
     if let Some(peer) = context.client.peer() {
         // One with a delay has no cover, and changes nothing yet.
         peer.cover?;
         return await_transactions(context, Mode::Write, &Held::new());
     }
-    if context.client.pipeline.waves.last > 0 || waves::items::is_wide_change_held(context, raw) {
-        return Some(Flow::Contended);
+    if let Some(flow) = after_all(context) {
+        return Some(flow);
     }
     let flush = match context.state.regions.flushes.begin() {
         Ok(flush) => flush,
@@ -285,7 +354,7 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
         let nodes = context.state.cluster.serving_nodes();
         nodes.into_iter().map(|node| part(Target::Node(node), raw, false)).collect()
     };
-    let request = push(context, parts, Merge::Same, 0);
+    let request = push(context, parts, Merge::Same);
     (request.flush, request.is_silent) = (Some(flush), noreply);
     Some(Flow::Next)
 }
@@ -293,13 +362,12 @@ pub(super) fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], no
 /// Asks for a `page` of a listing. Its items become part of the present reply.
 pub(super) fn page(context: &mut RequestContext, page: Page) {
     let part = part(Target::Partition(page.from.partition as u8), &page.to_request(), true);
-    push(context, SmallVec::from([part]), Merge::MoreItems, 0).is_counted = false;
+    push(context, SmallVec::from([part]), Merge::MoreItems).is_counted = false;
 }
 
-/// Forwards a request, in this `wave` at the earliest.
-fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge, wave: u16) -> &'c mut Forwarded {
+fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge) -> &'c mut Forwarded {
     let (mark, db) = (context.out.mark(), context.client.db);
-    context.client.pipeline.has_local_part |= owes(&context.state.cluster, &parts);
+    context.client.pipeline.order.has_local_part |= owes(&context.state.cluster, &parts);
     let holds = crate::engine::place::messages::holds_events(context, &parts);
     let caller = Requester {
         client: context.client.shared.id,
@@ -308,6 +376,5 @@ fn push<'c>(context: &'c mut RequestContext, parts: Parts, merge: Merge, wave: u
         holds,
         ..Requester::default()
     };
-    let wave = waves::items::of_forwarded(context, &parts, wave);
-    context.client.pipeline.push(Forwarded { wave, ..Forwarded::new(mark, parts, merge, caller) })
+    context.client.pipeline.push(Forwarded::new(mark, parts, merge, caller))
 }

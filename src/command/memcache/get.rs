@@ -4,7 +4,7 @@
 //! later, in the order of its keys, as memcached reads them.
 
 use super::item::{self, Value};
-use super::{MAX_OUTPUT_BYTES, Progress, is_full, locate, obstacle, on_key, use_item};
+use super::{Lent, MAX_OUTPUT_BYTES, Progress, is_full, locate, obstacle, on_key, use_item};
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::Keys;
 use crate::engine::table::needs::Needs;
@@ -27,8 +27,9 @@ struct Reading {
 
 /// Answers for the `names` that `progress` has not covered yet.
 #[inline]
-pub(super) fn get(
-    context: &mut RequestContext,
+pub(super) fn get<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
     names: Tokens,
     with_cas: bool,
     exptime: Option<i64>,
@@ -36,7 +37,7 @@ pub(super) fn get(
 ) -> Flow {
     let (reading, mut rest) = (Reading { with_cas, exptime }, names);
     match (rest.next(), rest.next()) {
-        (Some(only), None) => on_key(context, only, reading.access(), |keys, out| {
+        (Some(only), None) => on_key(context, lent, only, reading.access(), |keys, out| {
             let sent = reading.send(keys, out, only);
             out.raw(sent.map_or_else(Fault::line, |_| write::END));
         }),

@@ -2,7 +2,7 @@
 //!
 //! All functions except [`store`] require that the partition has been entered.
 
-use super::on_key;
+use super::{Lent, on_key};
 use crate::config::notify;
 use crate::engine::admit::memory::make_room;
 use crate::engine::admit::process::has_room_for_item;
@@ -172,22 +172,25 @@ pub(super) fn note_miss(keys: &Keys, key: &[u8], expired_before: u64) {
 
 /// Stores an item, and writes the reply with `answer`. Does nothing if its partition is locked.
 #[inline]
-pub(super) fn store(
-    context: &mut RequestContext,
+pub(super) fn store<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
     key: &[u8],
     storing: &Storing,
     answer: impl FnOnce(&mut Output, Result<&Stored, Fault>),
 ) -> Flow {
-    if !make_room(context) || !has_room_for_item(context.state, storing.data.len()) {
+    if lent.is_none() && (!make_room(context) || !has_room_for_item(context.state, storing.data.len())) {
         return store_nothing(context, key, storing, |out| answer(out, Err(Fault::OutOfMemory)));
     }
-    let Some(longs) = Longs::copy(&context.state.keyspace, key, storing.data.len(), [storing.data]) else {
-        return Flow::Contended;
+    let longs = match lent {
+        Some(_) => Some(Longs::default()),
+        None => Longs::copy(&context.state.keyspace, key, storing.data.len(), [storing.data]),
     };
+    let Some(longs) = longs else { return Flow::Contended };
     let (mut status, mut len) = ("error", storing.data.len());
     let is_plain_set = storing.verb == Verb::Set && storing.compare.is_none();
     let access = if is_plain_set { Access::Replace } else { Access::Update };
-    let flow = on_key(context, key, access, |keys, out| {
+    let flow = on_key(context, lent, key, access, |keys, out| {
         keys.bring(longs);
         keys.stats().memcache.add(Count::CmdSet);
         note_prefix(keys, key, |counts| counts.set += 1);
@@ -216,7 +219,7 @@ fn store_nothing(
     answer: impl FnOnce(&mut Output),
 ) -> Flow {
     if storing.verb == Verb::Set && storing.compare.is_none() {
-        let flow = on_key(context, key, Access::Replace, |keys, out| {
+        let flow = on_key(context, None, key, Access::Replace, |keys, out| {
             super::warm::discard_refused(keys, key);
             answer(out);
         });

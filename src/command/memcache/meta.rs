@@ -8,9 +8,8 @@
 //! after it.
 
 use super::item::{self, Outcome, Storing, Uncounted, Version};
-use super::on_key;
+use super::{Lent, has_room, on_key};
 use crate::config::notify;
-use crate::engine::admit::memory::make_room;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Purpose, text};
 use crate::state::keyspace::access::Recorder;
@@ -47,23 +46,17 @@ fn ttl_s(expires_at: Option<i64>, now_ms: i64) -> Option<u64> {
 
 /// `mg <key> <flags>*`
 #[inline]
-pub(super) fn get(context: &mut RequestContext, meta: &Meta) -> Flow {
+pub(super) fn get<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    let has_room = has_room(context, meta);
+    let has_room = !meta.has(b'N') || has_room(context, &lent);
     let access = if meta.has(b'N') || meta.has(b'T') { Access::Update } else { Access::Read };
-    on_key(context, key, access, |keys, out| match get_here(keys, out, key, meta, has_room) {
+    on_key(context, lent, key, access, |keys, out| match get_here(keys, out, key, meta, has_room) {
         // As in a `get` of several keys, a value of the wrong type is reported as a miss.
         Err(Fault::WrongType) if meta.quiet() => {}
         result => end(out, result),
     })
-}
-
-/// Whether there is enough memory to create an item on a miss; always true if none is to be created.
-#[inline]
-fn has_room(context: &mut RequestContext, meta: &Meta) -> bool {
-    !meta.has(b'N') || make_room(context)
 }
 
 fn get_here(keys: &mut Keys, out: &mut Output, key: &[u8], meta: &Meta, has_room: bool) -> Result<(), Fault> {
@@ -167,7 +160,13 @@ fn answer_hit(
 
 /// `ms <key> <datalen> <flags>*`
 #[inline]
-pub(super) fn set(context: &mut RequestContext, meta: &Meta, verb: Verb, data: &[u8]) -> Flow {
+pub(super) fn set<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
+    meta: &Meta,
+    verb: Verb,
+    data: &[u8],
+) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
@@ -187,7 +186,7 @@ pub(super) fn set(context: &mut RequestContext, meta: &Meta, verb: Verb, data: &
         invalidate: meta.has(b'I'),
         vivify: vivify.is_some(),
     };
-    item::store(context, key, &storing, |out, stored| {
+    item::store(context, lent, key, &storing, |out, stored| {
         let stored = match stored {
             Ok(stored) => stored,
             Err(fault) => return out.raw(fault.line()),
@@ -212,12 +211,12 @@ pub(super) fn set(context: &mut RequestContext, meta: &Meta, verb: Verb, data: &
 }
 
 /// `md <key> <flags>*`
-pub(super) fn delete(context: &mut RequestContext, meta: &Meta) -> Flow {
+pub(super) fn delete<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, meta: &Meta) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
     let access = if meta.cas().is_some() { Access::Update } else { Access::Delete };
-    on_key(context, key, access, |keys, out| {
+    on_key(context, lent, key, access, |keys, out| {
         let code = delete_here(keys, key, meta);
         if !(code == Code::Hd && meta.quiet()) {
             let mut line = MetaLine::new(out, code);
@@ -276,12 +275,17 @@ fn delete_here(keys: &mut Keys, key: &[u8], meta: &Meta) -> Code {
 }
 
 /// `ma <key> <flags>*`
-pub(super) fn arith(context: &mut RequestContext, meta: &Meta, decr: bool) -> Flow {
+pub(super) fn arith<'s>(
+    context: &mut RequestContext<'s, '_>,
+    lent: Lent<'_, 's>,
+    meta: &Meta,
+    decr: bool,
+) -> Flow {
     let mut scratch = KeyScratch::default();
     let wire = meta.key();
     let key = wire.decode(&mut scratch);
-    let has_room = has_room(context, meta);
-    on_key(context, key, Access::Update, |keys, out| {
+    let has_room = !meta.has(b'N') || has_room(context, &lent);
+    on_key(context, lent, key, Access::Update, |keys, out| {
         let result = arith_here(keys, out, key, meta, decr, has_room);
         end(out, result);
     })
@@ -352,10 +356,10 @@ fn arith_here(
 }
 
 /// `me <key> [b]`
-pub(super) fn debug(context: &mut RequestContext, wire: &WireKey) -> Flow {
+pub(super) fn debug<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, wire: &WireKey) -> Flow {
     let mut scratch = KeyScratch::default();
     let key = wire.decode(&mut scratch);
-    on_key(context, key, Access::Read, |keys, out| {
+    on_key(context, lent, key, Access::Read, |keys, out| {
         item::shown_version(keys, key);
         // memcached counts only this one of the meta commands.
         keys.stats().memcache.add(Count::CmdMeta);

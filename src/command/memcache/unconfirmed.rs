@@ -2,7 +2,6 @@
 
 use super::Progress;
 use crate::engine::context::{Flow, RequestContext};
-use crate::engine::memcache::{binary_footprint, footprints};
 use crate::engine::place::forwarded::Form;
 use crate::engine::settle::unconfirmed::Before;
 use shoal_protocol::memcache::Request;
@@ -22,7 +21,7 @@ pub(super) fn text(
     if !before.has_run_here(context) {
         before.end(context);
     } else if super::writes(request) {
-        before.changed(context, request.noreply(), is_partial, |all| footprints(request, all));
+        before.changed(context, request.noreply(), is_partial);
     } else if !before.is_doubtful(context, false) {
         before.end(context);
     } else {
@@ -54,7 +53,7 @@ pub(super) fn binary(
     if !before.has_run_here(context) {
         before.end(context);
     } else if super::binary::writes(&frame.request) {
-        before.changed(context, false, false, |all| all.push(binary_footprint(frame)));
+        before.changed(context, false, false);
     } else if before.is_doubtful(context, false) {
         before.read(context, Form::Memcached, false, |out| out.extend_from_slice(raw));
     } else {

@@ -3,7 +3,7 @@
 //! By Little's law, requests then take about one period however many clients send them. While they take less, the window grows.
 //! Work counts for two periods at most, so requests that wait for a missing node cannot hold up the others for long.
 
-/// The least size of the window, in the units of [`weigh`]: some 4,000 small writes.
+/// The least size of the window, in the units of [`weigh`]: some 4,000 small reads.
 const MIN_SIZE: u64 = 32 << 10;
 /// The same while clients time out. It takes two pipelines of any weight, or the worker would idle while one waits for other nodes.
 const MIN_SHEDDING_SIZE: u64 = MAX_WEIGHT as u64 + 1;
@@ -15,6 +15,8 @@ const MAX_WEIGHT: usize = 8 << 10;
 const BYTES_PER_LINE: usize = 128;
 /// A line of an inline or memcached request is as much work as so many of RESP, which has two for each argument.
 const LINES_PER_TEXT_LINE: usize = 4;
+/// A pipeline with writes is a transaction, and so many times the work.
+const TRANSACTION_FACTOR: u32 = 4;
 /// For how many periods the window stays small after a client has timed out.
 const SHEDDING_PERIODS: u32 = 16;
 
@@ -33,6 +35,11 @@ pub(super) fn weigh(input: &[u8], read: usize) -> Option<u32> {
     };
     let weight = lines + input.len() / BYTES_PER_LINE;
     (weight >= MIN_WEIGHT).then_some(weight.min(MAX_WEIGHT) as u32)
+}
+
+/// The [weight](weigh) of input that may have writes.
+pub(super) fn with_writes(weight: u32) -> u32 {
+    (weight * TRANSACTION_FACTOR).min(MAX_WEIGHT as u32)
 }
 
 /// Work that has been admitted.

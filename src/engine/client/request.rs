@@ -37,8 +37,8 @@ pub struct InFlight {
     /// Its length in the input, if it is a plain array of bulk strings whose bytes can be forwarded unchanged. Code
     /// that replaces its arguments must clear this.
     pub(crate) len: Option<usize>,
-    /// How many bytes of input follow it.
-    pub(crate) bytes_behind: usize,
+    /// What the input behind it uses.
+    pub(crate) following: crate::engine::place::order::Following,
     /// How far a listing of memcached's items has come in the cluster, once its latest page has arrived.
     pub(crate) listed: Option<Box<crate::engine::memcache::page::Position>>,
     /// What is known of its first key, if it is of memcached.
@@ -54,6 +54,8 @@ pub struct InFlight {
     pub(crate) later_requests: u32,
     /// Whether that request has been sent again for lack of memory.
     pub(crate) has_dropped_answer: bool,
+    /// Whether it is a read that has been sent again, although it may have run.
+    pub(crate) has_repeated_read: bool,
     /// The ticket of its latest wait, until it has been called again.
     pub(crate) ticket: Option<Ticket>,
     /// Where it stands in the lines for memory.
@@ -64,7 +66,7 @@ pub struct InFlight {
     /// its batch, so the remaining requests are refused without waiting again.
     pub(crate) is_import_refused: bool,
     /// The node's horizon at a time when the request had arrived, if it has had to wait: see `place/locked.rs`.
-    pub(crate) horizon: Option<crate::state::transaction::Place>,
+    pub(crate) horizon: Option<crate::engine::place::locked::Horizon>,
     /// Set while it waits to subscribe, and later requests of all connections wait for it.
     pub(crate) put_off: Option<crate::state::pubsub::beginning::PutOff>,
     /// Whether it reads this node's copies.
@@ -85,6 +87,16 @@ pub struct InFlight {
 }
 
 impl InFlight {
+    /// Call this when a request has run or was forwarded, before the next one of its input.
+    #[inline]
+    pub(crate) fn end(&mut self) {
+        // What its ticket holds back must not wait for a slow script behind it.
+        self.ticket = None;
+        if self.horizon.is_some() {
+            self.horizon = self.horizon.and_then(|horizon| horizon.for_next());
+        }
+    }
+
     /// Gives back all its memory but that of so many bytes of `unsent` replies.
     #[inline]
     pub(crate) fn keep_memory_of(&mut self, unsent: usize) {

@@ -25,7 +25,6 @@ pub(super) fn may_read(context: &RequestContext, command: &Command, held: &Held<
         || command.is(Fact::ScansKey)
         // EXEC compares with what the primary had at WATCH, so the reads in between must not be older.
         || command.is(Fact::Watches)
-        || context.client.pipeline.waves.has_watch()
         || !context.client.watching.elsewhere.is_empty()
         // Only the primary fetches from upstream.
         || context.state.is_warming(context.client.db)

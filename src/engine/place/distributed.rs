@@ -54,13 +54,13 @@ pub(crate) fn concerns_connection(command: &Command) -> bool {
     }
 }
 
-impl Distributed {
-    /// How many of its commands call scripts that have lately used undeclared keys.
-    pub(crate) fn count_strays(&self, state: &crate::state::State) -> usize {
-        let called = self.requests.iter().filter_map(|(row, args)| Distributed::called(row, args.as_args()));
-        called.filter(|called| state.scripts.has_strayed(*called)).count()
-    }
+/// How many of these `commands` call scripts that have lately used undeclared keys.
+pub(crate) fn count_strays(state: &crate::state::State, commands: &[(&'static Row, OwnedArgs)]) -> usize {
+    let called = commands.iter().filter_map(|(row, args)| Distributed::called(row, args.as_args()));
+    called.filter(|called| state.scripts.has_strayed(*called)).count()
+}
 
+impl Distributed {
     /// A command or script.
     pub(crate) fn single(row: &'static Row, args: Args) -> Distributed {
         let requests = vec![(row, OwnedArgs::from(args))];

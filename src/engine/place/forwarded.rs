@@ -1,14 +1,13 @@
 //! Requests that other nodes answer, as the connection keeps them until `routing/` sends them.
 
 use super::distributed::Distributed;
+use super::order::{Grouping, Mix, Order};
 use super::upstream::Proxied;
-use super::waves::Waves;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::config::notify;
 pub(crate) use crate::engine::client::Requester;
 use crate::engine::table::command::{Command, Merge};
 use crate::engine::table::facts::Fact;
-use crate::engine::table::footprint::{self, Footprint};
 use crate::engine::table::{self, spec};
 use crate::memory;
 use crate::state::State;
@@ -74,12 +73,10 @@ pub struct Pipeline {
     pub(crate) routed_under: u64,
     /// The sharding before the first of them was routed.
     pub(crate) sharding: Sharding,
-    /// The partitions that they go to.
-    targets: PartitionSet,
-    /// In which order they are sent.
-    pub(crate) waves: Waves,
-    /// Whether one of them has a part for this node. Further requests must wait until that has run.
-    pub(crate) has_local_part: bool,
+    /// What they mean for the requests that follow.
+    pub(crate) order: Order,
+    /// What its earlier batches have consisted of.
+    pub(crate) mix: Mix,
     /// Whether requests after the last one must wait for its answer.
     pub(crate) ends_batch: bool,
     /// The requests for upstream servers, in proxy mode. Their replies follow those of the forwarded requests.
@@ -89,7 +86,7 @@ pub struct Pipeline {
     /// The expected size of an answer in bytes, estimated from earlier batches.
     pub(crate) answer_bytes: usize,
     /// Whether the answers of the last batch were so long that recording them for retries costs more than a round trip.
-    /// Changes then wait for earlier reads of their keys instead (`waves.rs`).
+    /// Changes then wait for the answers to earlier reads instead (`routing/stages.rs`).
     pub(crate) has_long_answers: bool,
 }
 
@@ -99,9 +96,8 @@ impl Default for Pipeline {
             forwarded: Vec::new(),
             routed_under: 0,
             sharding: Sharding::default(),
-            targets: PartitionSet::default(),
-            waves: Waves::default(),
-            has_local_part: false,
+            order: Order::default(),
+            mix: Mix::default(),
             ends_batch: false,
             proxied: None,
             is_described: false,
@@ -115,9 +111,7 @@ impl Pipeline {
     /// Takes the forwarded requests, to have them answered.
     #[inline]
     pub(crate) fn take(&mut self) -> Vec<Forwarded> {
-        self.has_local_part = false;
-        self.targets = PartitionSet::default();
-        self.waves = Waves::default();
+        self.order = Order::default();
         std::mem::take(&mut self.forwarded)
     }
 
@@ -125,41 +119,10 @@ impl Pipeline {
     #[inline]
     pub(crate) fn push(&mut self, request: Forwarded) -> &mut Forwarded {
         let request = self.forwarded.push_mut(request);
-        match *request.parts {
-            // A transaction is recorded only if it has one partition. Otherwise its target is just the first of
-            // several.
-            [Part { target: Target::Partition(only), form, is_recorded, .. }]
-                if form != Form::Transaction || is_recorded =>
-            {
-                self.targets.insert(only);
-            }
-            _ => self.targets = PartitionSet::ALL,
-        }
         if !self.sharding.is_first() {
             request.sharding = self.sharding.clone();
         }
         request
-    }
-
-    /// Whether any of them may use `partition`, so that a read of this node's copy might overtake it.
-    #[inline]
-    pub(super) fn may_use(&self, partition: u8) -> bool {
-        !self.forwarded.is_empty() && (self.targets.contains(partition) || !self.waves.are_simple())
-    }
-
-    /// Moves the request that was just pushed into this `wave`, and restores `has_local_part` to its value before the
-    /// push. A deferred request for this node need not hold up all later ones, as `waves.rs` orders them.
-    pub(super) fn defer_last(&mut self, wave: u16, had_local_part: bool) {
-        debug_assert!(wave > 0 || had_local_part, "lanes do not cover the first wave");
-        debug_assert!(wave <= self.waves.last, "no request is in a wave after the last");
-        self.forwarded.last_mut().expect("it has been pushed").wave = wave;
-        self.has_local_part = had_local_part;
-    }
-
-    /// Whether requests for this node's keys are forwarded too, to queue behind its pending part of an MGET or the
-    /// like. Otherwise each would end the batch to wait for that part, which takes a round trip.
-    pub(crate) fn queues_own(&self) -> bool {
-        self.has_local_part && self.waves.has_wide
     }
 
     /// Updates the expected size of answers, after a batch whose `count` answers had `bytes` in total.
@@ -183,7 +146,7 @@ impl Pipeline {
     }
 
     /// Whether the answers to this number of `requests` are expected to exceed [`MAX_ASKED_BYTES`], or may not fit.
-    pub(super) fn is_filled_by(&self, requests: usize) -> bool {
+    pub(crate) fn is_filled_by(&self, requests: usize) -> bool {
         // Short answers say nothing of the next ones, and not every batch can wait for its client (`routing/batch.rs`).
         requests * self.answer_bytes > MAX_ASKED_BYTES
             || memory::fills_window(requests * self.answer_bytes.max(memory::SMALL_REPLY_BYTES))
@@ -204,10 +167,10 @@ pub struct Forwarded {
     pub(crate) is_counted: bool,
     /// Whether a replica near this gateway may answer it: see `routing/nearby.rs`.
     pub(crate) may_read_copy: bool,
-    /// Set if it is a read whose parts have to show one instant.
+    /// Set if it is a read whose answer counts only if its keys have been unchanged.
     pub(crate) validation: Option<Validation>,
-    /// It is sent once the requests of all earlier waves are answered: see `waves.rs`.
-    pub(crate) wave: u16,
+    /// With which other requests it may be on its way.
+    pub(crate) grouping: Grouping,
     /// Instead of parts: a request that runs here on keys that several nodes serve.
     pub(crate) distributed: Option<Box<Distributed>>,
     /// The sharding by which its parts have their targets, or an earlier one. Once that is outdated, they are not sent.
@@ -218,15 +181,13 @@ pub struct Forwarded {
     pub(crate) caller: Requester,
 }
 
-/// What the answers to a read are checked against: see `routing/pending/validation.rs`.
-#[derive(Clone, Copy)]
-pub(crate) struct Validation {
-    /// How many keys it names, or how many partitions it covers if it names none.
-    pub(crate) count: NonZeroU32,
-    /// A time before any of its parts has run.
-    pub(crate) since_ns: u64,
-    /// False if it [must run only once](may_read_twice), and so takes its locks first.
-    pub(crate) is_optimistic: bool,
+/// Why a read has to show its keys as they were when its batch began: see `routing/pending/validation.rs`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Validation {
+    /// Other reads follow it, which may run before it.
+    Followed,
+    /// Its parts have to show one instant. It names so many keys, or covers so many partitions if it names none.
+    Atomic(NonZeroU32),
 }
 
 /// Whether nobody would notice if a read of keys in database `db` ran twice. A miss may raise an event, and only the first reader of a stale
@@ -236,25 +197,17 @@ pub(crate) fn may_read_twice(state: &State, db: usize) -> bool {
 }
 
 impl Validation {
-    /// For a read of `count` keys or partitions that is placed now. A single one needs none.
-    pub(crate) fn of(state: &State, count: usize) -> Option<Validation> {
-        let count = NonZeroU32::new(count as u32).filter(|count| count.get() > 1)?;
-        Some(Validation { count, since_ns: state.cluster.now_ns(), is_optimistic: true })
+    /// For a read of `count` keys or partitions. A single one needs none.
+    pub(crate) fn of(count: usize) -> Option<Validation> {
+        NonZeroU32::new(count as u32).filter(|count| count.get() > 1).map(Validation::Atomic)
     }
 }
 
 impl Forwarded {
-    /// Whether its parts must not be sent before it has its locks.
+    /// Whether it reads several keys, and needs a validation or locks to show them at one instant.
     #[inline]
-    pub(crate) fn locks_first(&self) -> bool {
-        self.validation.is_some_and(|validation| !validation.is_optimistic)
-    }
-
-    /// What its parts read or change.
-    pub(crate) fn footprints(&self, state: &State) -> Vec<Footprint> {
-        let mut all = Vec::new();
-        self.parts.iter().for_each(|part| footprint::of_part(state, part, &mut all));
-        all
+    pub(crate) fn is_bulk_read(&self) -> bool {
+        matches!(self.validation, Some(Validation::Atomic(_)))
     }
 
     /// Whether every partition that it may need has a node under `map`. A distributed request may need any partition.
@@ -263,7 +216,7 @@ impl Forwarded {
             || !self.parts.is_empty() && self.parts.iter().all(|part| part.target.is_served(map))
     }
 
-    /// A request of the first wave that is answered and counted.
+    /// A request that is sent alone, answered and counted.
     #[inline]
     pub(crate) fn new(mark: Mark, parts: Parts, merge: Merge, caller: Requester) -> Forwarded {
         Forwarded {
@@ -274,7 +227,7 @@ impl Forwarded {
             is_counted: true,
             may_read_copy: false,
             validation: None,
-            wave: 0,
+            grouping: Grouping::default(),
             distributed: None,
             sharding: Sharding::default(),
             flush: None,

@@ -228,10 +228,7 @@ pub(super) fn is_plain_read(state: &State, command: &Command, args: Args) -> boo
 #[inline]
 fn has_leases(context: &RequestContext, held: &[(u8, Guard)]) -> bool {
     let (state, client) = (context.state, &*context.client);
-    if client.peer().is_some_and(|peer| !peer.reads_copy)
-        || needs_primary(context)
-        || client.would_overtake(state)
-    {
+    if client.peer().is_some_and(|peer| !peer.reads_copy) || needs_primary(context) {
         return false;
     }
     let now_ns = state.cluster.now_ns();
@@ -247,9 +244,7 @@ fn has_leases(context: &RequestContext, held: &[(u8, Guard)]) -> bool {
         }
     };
     state.cluster.has_lease_at(now_ns)
-        && held.iter().all(|(number, partition)| {
-            is_leased(partition) && !partition.is_misfiled() && !client.pipeline.may_use(*number)
-        })
+        && held.iter().all(|(_, partition)| is_leased(partition) && !partition.is_misfiled())
 }
 
 /// Whether every key of a request [is clean](is_clean).

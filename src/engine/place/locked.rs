@@ -2,7 +2,7 @@
 //!
 //! The request waits for their locks, and for ordered transactions that may already have run at other nodes. A hot key
 //! always has some of those, so waiting until there are none could take forever. A request on one key therefore waits
-//! only for those that were within the horizon when it arrived (`state/transaction/order.rs`). A request that must see
+//! only for those that were within the horizon when it first waited (`state/transaction/order.rs`). A request that must see
 //! several keys at one instant cannot do that, and becomes a distributed transaction itself.
 
 use crate::engine::client::Client;
@@ -32,11 +32,31 @@ pub(crate) enum Passage {
     Distribute,
 }
 
+/// The horizon at the time when a request first had to wait. It keeps that, so that later ordered transactions cannot starve it.
+///
+/// The next request of its pipeline must not miss a transaction that precedes one which this has seen. So it takes the horizon over only
+/// if it uses the same key.
+#[derive(Clone, Copy)]
+pub(crate) struct Horizon {
+    place: Place,
+    /// The fingerprint of the request's key, if it has only one.
+    key: Option<u64>,
+    /// Whether it is that of the request before the present one.
+    is_handed_down: bool,
+}
+
+impl Horizon {
+    /// What is left of it for the next request.
+    pub(crate) fn for_next(self) -> Option<Horizon> {
+        (self.key.is_some() && !self.is_handed_down).then_some(Horizon { is_handed_down: true, ..self })
+    }
+}
+
 /// How a request deals with ordered transactions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Manner {
-    /// It waits only for those that were within the horizon when it arrived.
-    KeyByKey,
+    /// It waits only for those that were within its [`Horizon`]. The value is the fingerprint of its key, if it has only one.
+    KeyByKey(Option<u64>),
     /// It becomes a distributed transaction, and is ordered among them.
     Atomic,
     /// It holds new ones back, and waits until the present ones have ended.
@@ -63,7 +83,7 @@ pub(super) fn of_command(
     let is_part = client.is_peer() && matches!(command.spread, Spread::Keys(..));
     let is_by_key = is_one_key(&all) || (is_part && held.len() > 1) || command.is(Fact::Watches);
     let manner = if is_by_key && !command.flags.has(flag::SCRIPT) {
-        Manner::KeyByKey
+        Manner::KeyByKey(only_key(&all))
     } else if is_part || command.flags.has(flag::BLOCKING) {
         Manner::Draining
     } else {
@@ -127,7 +147,8 @@ pub(super) fn of_transaction(
     let is_by_key = is_one_key(&all) && !queue.iter().any(|(row, _)| row.command.flags.has(flag::SCRIPT));
     let first_db = client.db;
     let has_expired = || queue_names_expired(state, first_db, queue, held);
-    pass(state, client, &all, if is_by_key { Manner::KeyByKey } else { Manner::Atomic }, held, has_expired)
+    let manner = if is_by_key { Manner::KeyByKey(only_key(&all)) } else { Manner::Atomic };
+    pass(state, client, &all, manner, held, has_expired)
 }
 
 /// A ticket if a request of memcached has to wait before it uses `key` of this `partition`, which is among the `held` ones, in this `mode`.
@@ -142,7 +163,8 @@ pub(crate) fn await_item(
 ) -> Option<Ticket> {
     let db = client.db;
     let all = [Use::of(partition, db, key, mode)];
-    let manner = if is_one_of_several && !client.is_peer() { Manner::Draining } else { Manner::KeyByKey };
+    let by_key = Manner::KeyByKey(only_key(&all).filter(|_| !is_one_of_several));
+    let manner = if is_one_of_several && !client.is_peer() { Manner::Draining } else { by_key };
     match pass(state, client, &all, manner, held, || is_expired(state, db, key, held)) {
         Passage::Run => None,
         Passage::Wait(ticket) | Passage::Refuse(ticket) => Some(ticket),
@@ -258,6 +280,10 @@ fn is_one_key(all: &[Use]) -> bool {
     all.iter().all(|lock| lock.key.is_some() && lock.key == all[0].key)
 }
 
+fn only_key(all: &[Use]) -> Option<u64> {
+    all.first().filter(|_| is_one_key(all))?.key
+}
+
 /// What a request that uses `all` of these keys has to do. `has_expired` tells whether it would remove an expired one.
 fn pass(
     state: &State,
@@ -277,16 +303,26 @@ fn pass(
             manner = Manner::Draining;
             return Place::LAST;
         }
-        // An unsharded database keeps the order across keys, in MGET and in pipelines.
-        if manner == Manner::KeyByKey && state.keyspace.sharding().home(client.db).is_some() {
-            manner = Manner::Draining;
-        }
-        if let Some(at_arrival) = &mut client.request.horizon {
-            renew_horizon(state, at_arrival);
-        }
-        horizon = match client.request.horizon {
-            Some(at_arrival) if manner == Manner::KeyByKey => at_arrival,
-            _ => cluster.horizon(),
+        horizon = match manner {
+            // An unsharded database has no validation to fall back on.
+            Manner::KeyByKey(None) if state.keyspace.sharding().home(client.db).is_some() => {
+                manner = Manner::Draining;
+                cluster.horizon()
+            }
+            Manner::KeyByKey(key) => {
+                // Under a newer map, this node may have gained partitions whose transactions the old horizon does not cover.
+                let is_valid = |own: &Horizon| {
+                    own.place.version >= cluster.version() && (!own.is_handed_down || own.key == key)
+                };
+                let place = client
+                    .request
+                    .horizon
+                    .filter(is_valid)
+                    .map_or_else(|| cluster.horizon(), |own| own.place);
+                client.request.horizon = Some(Horizon { place, key, is_handed_down: false });
+                place
+            }
+            Manner::Atomic | Manner::Draining => cluster.horizon(),
         };
         horizon
     });
@@ -303,21 +339,13 @@ fn pass(
             Passage::Run
         }
         (Clash::Slow, _) => Passage::Refuse(ticket()),
-        (Clash::Ordered, Manner::KeyByKey) => Passage::Wait(ticket()),
+        (Clash::Ordered, Manner::KeyByKey(_)) => Passage::Wait(ticket()),
         (Clash::Ordered, Manner::Atomic) => Passage::Distribute,
         (Clash::Ordered, Manner::Draining) | (Clash::Locked, _) => {
             let ticket = ticket();
             want(all, held, &ticket.hold());
             Passage::Wait(ticket)
         }
-    }
-}
-
-/// Replaces the `horizon` at which a request arrived if the map has changed since. This node may have gained partitions
-/// whose transactions the old horizon does not cover.
-pub(crate) fn renew_horizon(state: &State, horizon: &mut Place) {
-    if horizon.version < state.cluster.version() {
-        *horizon = state.cluster.horizon();
     }
 }
 

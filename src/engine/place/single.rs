@@ -11,8 +11,8 @@ use super::watch::Watch;
 use super::way::{self, Shape, Span, Way};
 use super::whole::{await_whole, changes_at_once, shared, validation_of_whole, whole};
 use super::{
-    copies, count_for_regions, distribute, is_late, is_misrouted, is_script_for_coordinator, is_spread,
-    is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter, waves,
+    copies, count_for_regions, distribute, is_among_reads, is_late, is_misrouted, is_script_for_coordinator,
+    is_spread, is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
@@ -26,7 +26,7 @@ use crate::state::cluster::Route;
 use crate::state::keyspace::{Guard, Held};
 use shoal_protocol::resp::Args;
 
-/// Places a command whose partitions are `held`. It `is_deferred` if it belongs to a later wave.
+/// Places a command whose partitions are `held`. It `is_deferred` if it must not run in place (`order.rs`).
 #[inline(always)]
 pub(super) fn place(
     context: &mut RequestContext,
@@ -75,12 +75,9 @@ fn on_whole_keyspace(
         && let Some((parts, merge)) = whole(context, row, args)
     {
         let validation = validation_of_whole(context, command, &parts);
-        push(context, parts, merge).validation = validation;
-        // A request in slices may be sent again for the rest, and must not then see what later requests have written.
-        context.client.pipeline.ends_batch |= command.is(Fact::Sliced);
-        // If it is read again, so are the reads behind it.
-        context.client.pipeline.ends_batch |=
-            validation.is_some() && !may_read_twice(context.state, context.client.db);
+        let request = push(context, parts, merge);
+        (request.validation, request.grouping.is_read) = (validation, validation.is_some());
+        context.client.pipeline.ends_batch = true;
         return Some(Flow::Next);
     }
     // A request that is refused must have done nothing, not even in warm mode: it is sent again.
@@ -212,10 +209,7 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
         {
             return Some(Flow::Wait(ticket));
         }
-        Passage::Run if leased::may_tear(context, command, args, held) => {
-            distribute(context, Distributed::single(row, args));
-        }
-        Passage::Run => {
+        Passage::Run if !leased::may_tear(context, command, args, held) => {
             count_for_regions(context, command, args, held, false);
             return None;
         }
@@ -224,7 +218,8 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
             return Some(Flow::Wait(ticket));
         }
         Passage::Refuse(_) => context.answer_error(&script_run::busy_elsewhere()),
-        Passage::Distribute => distribute(context, Distributed::single(row, args)),
+        Passage::Run | Passage::Distribute if is_among_reads(context.client) => return Some(Flow::Contended),
+        Passage::Run | Passage::Distribute => distribute(context, Distributed::single(row, args)),
     }
     Some(Flow::Next)
 }
@@ -232,10 +227,12 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
 /// Marks the request that has just been forwarded as a WATCH of the `held` partitions.
 fn note_watch(context: &mut RequestContext, args: Args, held: &Held<'_>) {
     let pipeline = &mut context.client.pipeline;
-    pipeline.forwarded.last_mut().expect("it has been pushed").caller.watch = Some(Box::new(Watch::Begins));
+    let request = pipeline.forwarded.last_mut().expect("it has been pushed");
+    request.caller.watch = Some(Box::new(Watch::Begins));
     // A read may follow a WATCH of one key into its partition. A WATCH of several keys may be retried key by key, so
     // all reads have to wait for it.
-    pipeline.waves.note_watch((args.len() == 2).then(|| held[0].0));
+    request.grouping.partition = (args.len() == 2).then(|| held[0].0);
+    pipeline.order.has_watch = true;
 }
 
 /// Forwards a command to the node that serves its first key.
@@ -253,12 +250,8 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     let request = forwarded::copy(args, context.client.request.len);
     let mut part = Part::of_command(Target::Partition(first), command, request);
     part.is_recorded = held.len() == 1 && command.may_change();
-    let mut holds = false;
-    if runs_script(command) {
-        // Also if this node knows no subscriber, as the primary may hear of one first.
-        holds = context.client.has_unheard();
-        waves::note_forwarded(context, row, args, held);
-    }
+    // Also if this node knows no subscriber, as the primary may hear of one first.
+    let holds = runs_script(command) && context.client.has_unheard();
     let may_read_copy = leased::may_ask_copy(context)
         && held.len() == 1
         && leased::is_plain_read(context.state, command, args);

@@ -3,12 +3,12 @@
 use super::distributed::{Distributed, concerns_connection, runs_script};
 use super::forwarded::{Form, Part, Target};
 use super::locked::{self, Passage};
+use super::order::{self, Commands, Grouping, When};
 use super::watch::{self, Watch};
-use super::waves::{self, When};
 use super::way::{self, Needs, Shape, Span, Way};
 use super::{
-    count_for_regions, distribute, is_script_for_coordinator, is_staged, leased, must_be_sent_again,
-    note_written, push, push_distributed,
+    count_for_regions, distribute, is_among_reads, is_script_for_coordinator, is_staged, leased,
+    must_be_sent_again, note_written, push, push_distributed,
 };
 use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
@@ -52,21 +52,14 @@ pub(crate) fn forward_transaction(
     if super::messages::follows_subscriber(context, queued(multi).map(|(row, _)| row.command)) {
         return Some(Flow::Contended);
     }
-    let wave = match when(context, multi, held) {
-        When::Now => None,
-        When::InWave(wave) => Some(wave),
-        When::Distributed => {
-            push_distributed(
-                context,
-                Distributed::transaction(std::mem::take(&mut multi.queue), Default::default()),
-            );
-            return Some(Flow::Next);
-        }
-        When::Afterwards => return Some(Flow::Contended),
-    };
+    let (when, grouping) =
+        if is_peer { (When::Now, Grouping::default()) } else { order_of(context, multi, held) };
+    if when == When::Afterwards {
+        return Some(Flow::Contended);
+    }
     let must_distribute = !is_peer && must_distribute(context, multi);
     if held.is_empty() && !must_distribute {
-        return context.client.would_overtake(state).then_some(Flow::Contended);
+        return None;
     }
     if must_be_sent_again(context, held) {
         context.client.refuse();
@@ -80,7 +73,7 @@ pub(crate) fn forward_transaction(
         span: span(context, multi, held),
         needs: needs(context, multi, held, route, must_distribute),
         is_from_peer: is_peer,
-        is_deferred: wave.is_some(),
+        is_deferred: when == When::Deferred,
         fits_replica: !std::mem::take(&mut context.client.request.needs_primary)
             && matches!(route, Route::At(_) | Route::Scattered)
             && leased::may_exec(context, &multi.queue, held),
@@ -90,20 +83,18 @@ pub(crate) fn forward_transaction(
     };
     match way::choose(shape, route) {
         Way::InPlace if route == Route::Here => return past_locks(context, multi, held),
-        Way::InPlace => return context.client.would_overtake(state).then_some(Flow::Contended),
+        Way::InPlace => return None,
         Way::OnReplica => {
             context.client.request.reads_copy = true;
             context.stats.local_reads.add(1);
             return None;
         }
-        Way::Forwarded => send(context, multi, held, wave),
+        Way::Forwarded => send(context, multi, held, grouping),
         Way::Distributed => {
             let watching = std::mem::take(&mut context.client.watching);
             push_distributed(context, Distributed::transaction(std::mem::take(&mut multi.queue), watching));
         }
-        Way::Later => {
-            return Some(if shape.is_deferred { Flow::Contended } else { locked::await_refiling(held) });
-        }
+        Way::Later => return Some(locked::await_refiling(held)),
         Way::Refused => context.client.refuse(),
         Way::Split | Way::Redirected => unreachable!("no transaction has such a shape"),
     }
@@ -197,16 +188,14 @@ fn past_locks(context: &mut RequestContext, multi: &mut Multi, held: &Held<'_>) 
             for (row, args) in queued(multi) {
                 count_for_regions(context, row.command, args, held, true);
             }
-            if may_write(multi) {
-                waves::note_own_change(context, &queued(multi).collect::<SmallVec<_, 4>>(), held);
-            }
-            context.client.would_overtake(state).then_some(Flow::Contended)
+            None
         }
         Passage::Wait(ticket) => Some(Flow::Wait(ticket)),
         Passage::Refuse(_) => {
             context.answer_error(&crate::engine::error::exec_refused(&script_run::busy_elsewhere()));
             Some(Flow::Next)
         }
+        Passage::Distribute if is_among_reads(context.client) => Some(Flow::Contended),
         Passage::Distribute => {
             let watching = if context.client.is_peer() {
                 Default::default()
@@ -227,8 +216,8 @@ fn await_blocked(context: &RequestContext, multi: &Multi, held: &Held<'_>) -> Op
     behind::of_transaction(context.state, context.client.db, &multi.queue, held).map(Flow::Wait)
 }
 
-/// Forwards a transaction with the client's watches. In a later `wave`, it goes to whichever node serves it by then.
-fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, wave: Option<u16>) {
+/// Forwards a transaction with the client's watches.
+fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, grouping: Grouping) {
     let part = Part {
         target: Target::Partition(held[0].0),
         requests: multi.queue.iter().map(|(_, args)| args.clone()).collect(),
@@ -239,17 +228,13 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, wave: Opti
     };
     let publishes = queued(multi).any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
     let holds = publishes && context.client.has_unheard();
-    let had_local_part = context.client.pipeline.has_local_part;
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
-    let caller = &mut push(context, SmallVec::from([part]), Merge::Only).caller;
-    caller.holds |= holds;
-    caller.watch = (!watched.is_empty()).then(|| Box::new(Watch::Requires(watched)));
-    if let Some(wave) = wave {
-        context.client.pipeline.defer_last(wave, had_local_part);
-    }
+    let request = push(context, SmallVec::from([part]), Merge::Only);
+    request.grouping = grouping;
+    request.caller.holds |= holds;
+    request.caller.watch = (!watched.is_empty()).then(|| Box::new(Watch::Requires(watched)));
     for (row, args) in queued(multi) {
         record::passed_on(context, row, args);
-        waves::note_forwarded(context, row, args, held);
     }
 }
 
@@ -271,23 +256,31 @@ fn may_take_watches_along(context: &RequestContext, multi: &Multi) -> bool {
         && watch::may_forward(context.state, &watching.elsewhere)
 }
 
-/// When a transaction may run, given the requests that its batch has forwarded.
-fn when(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> When {
-    if context.client.pipeline.forwarded.is_empty() && !waves::has_own_changes(context.client, held) {
-        return When::Now;
+/// When a transaction of this node's client may run, and with which others it may be sent.
+fn order_of(context: &mut RequestContext, multi: &Multi, held: &Held<'_>) -> (When, Grouping) {
+    let client = &mut *context.client;
+    let is_watched = client.watching.has_keys();
+    if held.is_empty() || (!is_watched && queued(multi).all(|(row, _)| is_keyless(row.command))) {
+        let waits = |(row, _): (&Row, Args)| {
+            // Its messages are held until the earlier requests are answered.
+            !row.command.flags.has(flag::PUBSUB)
+                && order::when_keyless(client, row.command) == When::Afterwards
+        };
+        let waits = queued(multi).any(waits) || (is_watched && order::has_unfinished(client));
+        return (if waits { When::Afterwards } else { When::Now }, Grouping::default());
     }
-    let mut commands: SmallVec<_, 4> = queued(multi).collect();
-    // PUBLISH needs no wave, as the messages of the transaction are held until the earlier requests are answered.
-    commands.retain(|(row, _)| !row.command.flags.has(flag::PUBSUB));
-    // Waves do not order requests by watched keys, so a transaction under WATCH runs either at once or after all
-    // others.
-    let watches = context.client.watching.has_keys();
-    if watches && context.client.pipeline.waves.last > 0 {
-        return When::Afterwards;
+    let all: SmallVec<_, 4> = queued(multi).collect();
+    let commands = Commands { all: &all, held, are_queued: true };
+    let mut grouping = commands.grouping(context.state, client.db);
+    // A transaction is never split.
+    grouping.is_read &= grouping.partition.is_some() && !is_watched;
+    if !is_watched {
+        return (order::when(context, grouping, &commands), grouping);
     }
-    match waves::when(context, &commands, held) {
-        When::InWave(_) | When::Distributed if watches || held.is_empty() => When::Afterwards,
-        When::InWave(_) if held.len() > 1 => When::Distributed,
-        when => when,
+    // Its watches are checked by the way on which it would go at once.
+    if order::has_unfinished(client) {
+        return (When::Afterwards, grouping);
     }
+    order::note_unconfirmed(client, grouping.partition);
+    (When::Now, grouping)
 }

@@ -12,7 +12,7 @@ pub(super) struct Shape {
     pub(super) needs: Needs,
     /// Another node has forwarded it.
     pub(super) is_from_peer: bool,
-    /// It belongs to a later wave of its pipeline (`waves.rs`).
+    /// It has to wait for its turn among the forwarded requests of its pipeline (`order.rs`).
     pub(super) is_deferred: bool,
     /// This node's replicas may answer it (`leased.rs`, `copies.rs`).
     pub(super) fits_replica: bool,
@@ -89,8 +89,8 @@ pub(super) fn choose(shape: Shape, route: Route) -> Way {
     if shape.is_deferred {
         return match (shape.needs, shape.span) {
             (Needs::Keys, Span::One) => Way::Forwarded,
-            (Needs::Keys, Span::BulkRead | Span::Watch) => Way::Split,
-            _ => Way::Later,
+            (Needs::Keys, Span::BulkRead) => Way::Split,
+            _ => Way::Distributed,
         };
     }
     if shape.fits_replica && shape.needs != Needs::Coordinator {
@@ -149,7 +149,8 @@ mod tests {
             (Shape { fits_replica: true, ..needing(Needs::Coordinator) }, [Distributed; 5]),
             (Shape { is_deferred: true, fits_replica: true, ..plain }, [Forwarded; 5]),
             (Shape { is_deferred: true, ..bulk_read }, [Split; 5]),
-            (Shape { is_deferred: true, ..needing(Needs::OwnNode) }, [Later; 5]),
+            (Shape { is_deferred: true, ..needing(Needs::Coordinator) }, [Distributed; 5]),
+            (Shape { is_deferred: true, ..spanning(Span::Joint) }, [Distributed; 5]),
             (Shape { is_from_peer: true, ..joint_write }, [InPlace, Refused, Refused, Refused, Later]),
             (
                 Shape { is_from_peer: true, fits_replica: true, ..plain },

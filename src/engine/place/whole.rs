@@ -60,16 +60,13 @@ pub(super) fn whole(context: &mut RequestContext, row: &Row, args: Args) -> Opti
         let shares = by_primary(partitions.unwrap_or(PartitionSet::ALL), &cluster.map()).into_values();
         Some((shares.map(|share| part(Target::Partitions(share))).collect(), merge))
     };
-    let has_local_part = context.client.pipeline.has_local_part;
     let on_nodes = |merge| {
-        let (mut nodes, is_message) = (cluster.serving_nodes(), command.flags.has(flag::SIGNAL));
+        let mut nodes = cluster.serving_nodes();
         // A gateway runs scripts too, and would otherwise find one that was flushed.
         if cluster.is_gateway() && command.flags.has(flag::SCRIPT) {
             nodes.push(cluster.me());
         }
-        // If this is the only node, the request runs in place. But a message behind a pending local part is forwarded
-        // like that part, as waiting for it would end the batch.
-        let is_alone = nodes == [cluster.me()] && !(is_message && has_local_part);
+        let is_alone = nodes == [cluster.me()];
         (!is_alone).then(|| (nodes.into_iter().map(|node| part(Target::Node(node))).collect(), merge))
     };
     // WAIT asks all nodes after a change on all nodes.
@@ -115,7 +112,7 @@ pub(super) fn validation_of_whole(
         return None;
     }
     let covered = parts.iter().filter_map(|part| part.target.cover()).map(|cover| cover.iter().count());
-    Validation::of(context.state, covered.sum())
+    Validation::of(covered.sum())
 }
 
 /// Has a command on the whole keyspace wait for distributed transactions; `None` if it need not.

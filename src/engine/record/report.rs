@@ -31,6 +31,8 @@ const CODE_BYTES: usize = 32;
 /// A full report ends with the length of its events, in four bytes. A value of at least this marks a brief report
 /// instead: its two low bytes are the hits and misses, and the four bytes before them are the time in ns.
 const BRIEF: u32 = 0xffff_0000;
+/// Marks a brief report like [`BRIEF`], before which eight more bytes tell what was [`Unchanged`].
+const BRIEF_UNCHANGED: u32 = 0xfffe_0000;
 /// A buffer of events above this size is freed once it is empty.
 const MAX_IDLE_BYTES: usize = 256;
 
@@ -95,6 +97,18 @@ pub(crate) struct Unchanged {
     pub(crate) for_ns: u64,
 }
 
+impl Unchanged {
+    fn and(self, other: Unchanged) -> Unchanged {
+        Unchanged { count: self.count.saturating_add(other.count), for_ns: self.for_ns.min(other.for_ns) }
+    }
+}
+
+impl Default for Unchanged {
+    fn default() -> Unchanged {
+        Unchanged { count: 0, for_ns: u64::MAX }
+    }
+}
+
 /// The events of the request that a client runs for another, or waits for.
 #[derive(Default)]
 pub(crate) struct Report {
@@ -107,6 +121,7 @@ pub(crate) struct Report {
     /// For how many ns the request has run, and its hits and misses. The rest is in `events`.
     nanos: u64,
     hits_and_misses: [u64; 2],
+    unchanged: Unchanged,
     events: Vec<u8>,
 }
 
@@ -125,6 +140,7 @@ impl Report {
         self.may_be_brief = false;
         self.nanos = 0;
         self.hits_and_misses = [0; 2];
+        self.unchanged = Unchanged::default();
         if !self.events.is_empty() {
             self.events.clear();
             self.events.shrink_to(MAX_IDLE_BYTES);
@@ -134,6 +150,7 @@ impl Report {
     /// Adds another report on the same request.
     pub(crate) fn append(&mut self, other: &Report) {
         self.add_figures(other.nanos, other.hits_and_misses);
+        self.note_unchanged(other.unchanged);
         self.events.extend_from_slice(&other.events);
     }
 
@@ -150,18 +167,29 @@ impl Report {
         let [hits, misses] = self.hits_and_misses;
         let fits = self.events.is_empty() && self.nanos < 1 << 32 && hits.max(misses) < 1 << 8;
         if fits && self.may_be_brief && self.is_on() {
-            append(&((u64::from(BRIEF) | misses << 8 | hits) << 32 | self.nanos).to_le_bytes());
+            let Unchanged { count, for_ns } = self.unchanged;
+            if count > 0 {
+                // Longer times only matter to a batch that has taken seconds.
+                append(&((count as u64) << 32 | for_ns.min(u32::MAX.into())).to_le_bytes());
+            }
+            let mark = if count > 0 { BRIEF_UNCHANGED } else { BRIEF };
+            append(&((u64::from(mark) | misses << 8 | hits) << 32 | self.nanos).to_le_bytes());
         } else if self.is_on() {
             self.write_events(&mut append);
         }
     }
 
     fn write_events(&self, append: &mut dyn FnMut(&[u8])) {
-        let mut room = [0; 48];
+        let mut room = [0; 72];
         let [hits, misses] = self.hits_and_misses;
         let figures = (Event::Took(self.nanos), Event::Counted(0, hits), Event::Counted(1, misses));
-        let figures = postcard::to_slice(&figures, &mut room).expect("there is room for three numbers");
-        let events = if self.events.len() + figures.len() < BRIEF as usize { &*self.events } else { &[] };
+        let figures = match self.unchanged.count {
+            0 => postcard::to_slice(&figures, &mut room),
+            _ => postcard::to_slice(&(figures, Event::Unchanged(self.unchanged)), &mut room),
+        };
+        let figures = figures.expect("there is room for five numbers");
+        let fits = self.events.len() + figures.len() < BRIEF_UNCHANGED as usize;
+        let events = if fits { &*self.events } else { &[] };
         append(events);
         append(figures);
         append(&((events.len() + figures.len()) as u32).to_le_bytes());
@@ -172,10 +200,15 @@ impl Report {
     pub(crate) fn read(&mut self, answer: &[u8]) -> usize {
         let Some((rest, end)) = answer.split_last_chunk() else { return answer.len() };
         let len = u32::from_le_bytes(*end);
-        if len >= BRIEF
+        if len >= BRIEF_UNCHANGED
             && let Some((rest, nanos)) = rest.split_last_chunk()
         {
             self.add_figures(u32::from_le_bytes(*nanos).into(), [end[0].into(), end[1].into()]);
+            let Some((rest, unchanged)) = rest.split_last_chunk().filter(|_| len < BRIEF) else {
+                return rest.len();
+            };
+            let both = u64::from_le_bytes(*unchanged);
+            self.note_unchanged(Unchanged { count: (both >> 32) as usize, for_ns: (both as u32).into() });
             return rest.len();
         }
         let start = rest.len().saturating_sub(len as usize);
@@ -195,18 +228,14 @@ impl Report {
 
     /// Notes what a part of a read has found `unchanged`.
     pub(crate) fn note_unchanged(&mut self, unchanged: Unchanged) {
-        self.add(&Event::Unchanged(unchanged));
+        self.unchanged = self.unchanged.and(unchanged);
     }
 
     /// What all its parts together have found unchanged.
     pub(crate) fn unchanged(&self) -> Unchanged {
-        let mut all = Unchanged { count: 0, for_ns: u64::MAX };
-        for event in self.events() {
-            if let Event::Unchanged(Unchanged { count, for_ns }) = event {
-                all = Unchanged { count: all.count.saturating_add(count), for_ns: all.for_ns.min(for_ns) };
-            }
-        }
-        all
+        let add =
+            |all: Unchanged, event| if let Event::Unchanged(part) = event { all.and(part) } else { all };
+        if self.events.is_empty() { self.unchanged } else { self.events().fold(self.unchanged, add) }
     }
 
     fn events(&self) -> impl Iterator<Item = Event<'_>> {
@@ -297,10 +326,10 @@ fn counter(stats: &WorkerStats, index: usize) -> Option<&Counter> {
 
 /// Has `work` run a forwarded request, and moves what that has counted into the report, if there is to be one.
 #[inline]
-pub(crate) fn capture<R>(
-    context: &mut RequestContext,
+pub(crate) fn capture<'s, R>(
+    context: &mut RequestContext<'s, '_>,
     is_memcached: bool,
-    work: impl FnOnce(&mut RequestContext) -> R,
+    work: impl FnOnce(&mut RequestContext<'s, '_>) -> R,
 ) -> R {
     if !context.client.report.is_on() {
         return work(context);
@@ -581,6 +610,19 @@ mod tests {
         assert_eq!(received.read(&answer), 5);
         assert!(matches!(postcard::from_bytes(&received.events), Ok(Event::Took(1234))));
         assert_eq!([&b""[..], b"abc", b"\xff\xff\xff\xff"].map(|answer| received.read(answer)), [0, 3, 0]);
+    }
+
+    #[test]
+    fn what_was_unchanged_adds_up_in_either_form() {
+        let mut received = Report::default();
+        for (may_be_brief, count, for_ns) in [(true, 2, 1 << 40), (false, 3, 700), (true, 1, 900)] {
+            let unchanged = Unchanged { count, for_ns };
+            let sent = Report { detail: Detail::Figures, may_be_brief, unchanged, ..Report::default() };
+            let mut answer = b":1\r\n".to_vec();
+            sent.write(|bytes| answer.extend_from_slice(bytes));
+            assert_eq!(received.read(&answer), 4);
+        }
+        assert!(matches!(received.unchanged(), Unchanged { count: 6, for_ns: 700 }));
     }
 
     #[test]

@@ -187,11 +187,19 @@ impl Client {
             .any(|(position, _)| position.forwarded_before > index)
     }
 
-    /// Whether messages can be released before the end of its batch, which also settles subscriptions and invalidations.
-    pub(crate) fn may_release_early(&self) -> bool {
+    /// Whether the messages of the first `count` forwarded requests can be released before the end of its batch, which also settles
+    /// subscriptions and invalidations.
+    pub(crate) fn may_release_early(&self, count: usize) -> bool {
+        // A release takes all held notices along.
+        let is_later_hold = |(position, step): &(Position, ReleasedRequest)| {
+            position.forwarded_before >= count && !step.holds.is_empty()
+        };
         let messages = self.conditions.messages.as_ref();
         let has_more_to_do = messages.is_some_and(|messages| {
-            messages.interest.is_some() || messages.may_have_gap || !messages.queries.is_empty()
+            messages.interest.is_some()
+                || messages.may_have_gap
+                || !messages.queries.is_empty()
+                || messages.steps.iter().any(is_later_hold)
         });
         !has_more_to_do && self.tracking.is_none()
     }

@@ -3,10 +3,11 @@
 //! A reply waits until the replicas have the changes that it depends on. The reply to a change also waits for a check
 //! of the lease ([`Conditions`](super::Conditions)). Both fail if the node loses its partitions meanwhile, as when it
 //! is paused. The outcome of a change is then unknown. A read is instead forwarded to the node that serves its keys by
-//! then. But if a later request of the pipeline may have changed these keys, the read fails too, as it would see that
-//! change.
+//! then, and so are the reads behind it. But if a change follows it in its pipeline, it fails too, as it would come after that.
 //!
-//! A read that waits for no replica is not listed here. The lease was checked while its partitions were locked, so its
+//! A read behind a forwarded one is listed as well, as that one may turn out to have taken effect later (`place/order.rs`).
+//!
+//! Any other read that waits for no replica is not listed here. The lease was checked while its partitions were locked, so its
 //! reply was up to date at a moment between the request and the reply, however late that leaves.
 //!
 //! Invariant: no output is sent while replies are listed, so their offsets stay valid.
@@ -14,15 +15,14 @@
 use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::memcache;
-use crate::engine::place::confined::{is_confined, scripts_of};
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Requester, Target, Validation};
+use crate::engine::place::order::{self, Grouping};
 use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::facts::Fact;
-use crate::engine::table::footprint::{self, Footprint, Footprints, only_reads, part_only_reads};
-use crate::engine::table::{self, Row, rename};
+use crate::engine::table::parts::{only_reads, part_only_reads, reach_of};
+use crate::engine::table::{self, Row, rename, spec};
 use crate::state::State;
 use crate::state::clients::waiting::Waiter;
-use crate::state::keyspace::partition::Sharding;
 use bytes::Bytes;
 use shoal_protocol::resp::{Args, Limits, Mark, Output, OwnedArgs, Proto, RequestParser};
 use smallvec::SmallVec;
@@ -31,17 +31,15 @@ use std::ops::Range;
 /// For how many replies a connection keeps room between two batches.
 const MAX_KEPT_ENTRIES: usize = 4;
 
+/// For how many reads behind a forwarded one a connection makes room at once.
+const USUAL_READS: usize = 16;
+
 /// The replies of this node to a connection that are not confirmed yet, in order.
 #[derive(Default)]
 pub(crate) struct Unconfirmed {
     entries: Vec<Entry>,
     /// The bytes of the requests that have changed nothing, kept in case they have to run again.
     requests: Vec<u8>,
-    /// What the changes after the first of those requests have touched.
-    footprints: Vec<Footprint>,
-    /// Whether one of those requests, such as a script, may write if it runs again. All later requests then have to run
-    /// again after it.
-    has_rerunnable_script: bool,
     /// How many messages its scripts and transactions have published. These count as changes: they must not be sent twice.
     pub(crate) published: u32,
 }
@@ -56,12 +54,18 @@ struct Entry {
     did: Did,
 }
 
+impl Entry {
+    fn is_read(&self) -> bool {
+        matches!(self.did, Did::Read { .. })
+    }
+}
+
 /// What a request did.
 enum Did {
     /// It changed nothing. Its bytes are at `request` in [`Unconfirmed::requests`].
     Read { request: Range<usize>, form: Form, caller: Requester },
-    /// It may have changed what is at `footprints` in [`Unconfirmed::footprints`].
-    Change { footprints: Range<usize>, is_silent: bool },
+    /// It may have changed something.
+    Change { is_silent: bool },
     /// It is a transaction that changed nothing, and whose watches have ended.
     Watched(Proto),
 }
@@ -83,9 +87,7 @@ pub(crate) struct Before {
 struct Transaction {
     /// Its requests, unless one is a write or concerns the connection.
     requests: Option<Vec<u8>>,
-    footprints: Vec<Footprint>,
     has_script: bool,
-    may_change: bool,
     is_watched: bool,
 }
 
@@ -109,10 +111,7 @@ impl Before {
     #[inline]
     pub(crate) fn command(context: &mut RequestContext, args: Args) -> Before {
         let is_exec = context.client.multi.is_some() && is_exec(context, args);
-        Before {
-            transaction: is_exec.then(|| Transaction::of(&context.state.keyspace.sharding(), context.client)),
-            ..Before::new(context)
-        }
+        Before { transaction: is_exec.then(|| Transaction::of(context.client)), ..Before::new(context) }
     }
 
     /// Lists the reply to the RESP request `args`, whose bytes are `raw`, if it has to be confirmed. `row` is the
@@ -139,15 +138,11 @@ impl Before {
         let is_script = command.flags.has(flag::SCRIPT);
         let is_silent = context.out.len() == self.output_len;
         if !only_reads(command) && (!is_script || self.has_changed(context)) {
-            let sharding = context.state.keyspace.sharding();
-            return self.changed(context, is_silent, false, |all| {
-                footprint::of_request(&sharding, command, args, all)
-            });
+            return self.changed(context, is_silent, false);
         }
         // The replies to WATCH and the like say nothing about the data.
         let reveals_data = !is_silent && (is_script || command.flags.has(flag::READONLY));
         if self.is_doubtful(context, is_script) && reveals_data {
-            context.client.unconfirmed.has_rerunnable_script |= !only_reads(command);
             let write = |out: &mut Vec<u8>| match own {
                 Some(_) => args.write_request(out),
                 None => out.extend_from_slice(raw),
@@ -160,7 +155,7 @@ impl Before {
     fn ran_transaction(self, context: &mut RequestContext, transaction: &Transaction) {
         let is_silent = context.out.len() == self.output_len;
         let Some(requests) = transaction.requests.as_ref().filter(|_| !self.has_changed(context)) else {
-            return self.changed(context, is_silent, false, |all| all.extend(&transaction.footprints));
+            return self.changed(context, is_silent, false);
         };
         if !self.is_doubtful(context, transaction.has_script) || is_silent {
             context.client.conditions.lease.is_due = self.was_due;
@@ -168,7 +163,6 @@ impl Before {
             let did = Did::Watched(context.out.proto);
             self.list(context, false, did);
         } else {
-            context.client.unconfirmed.has_rerunnable_script |= transaction.may_change;
             self.read(context, Form::Transaction, false, |out| out.extend_from_slice(requests));
         }
     }
@@ -196,7 +190,8 @@ impl Before {
         client.pipeline.ends_batch |= !is_in_time && is_script;
         !is_in_time
             || client.conditions.waits.additions() != self.waits
-            || client.unconfirmed.has_rerunnable_script
+            || client.unconfirmed.has_reads()
+            || !client.pipeline.forwarded.is_empty()
     }
 
     /// Ends a request whose reply need not be listed.
@@ -213,32 +208,29 @@ impl Before {
         is_partial: bool,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        let requests = &mut context.client.unconfirmed.requests;
+        let Unconfirmed { entries, requests, .. } = &mut context.client.unconfirmed;
         let start = requests.len();
         write(requests);
+        if start == 0 && self.forwarded > 0 {
+            entries.reserve(USUAL_READS);
+            requests.reserve(USUAL_READS * requests.len().min(64));
+        }
         let request = start..requests.len();
         let caller = self.caller.take().unwrap_or_else(|| Requester::of(context.client, context.out.proto));
         let did = Did::Read { request, form, caller };
         self.list(context, is_partial, did);
     }
 
-    /// Lists the reply to a request that may have changed what `touched` appends.
+    /// Lists the reply to a request that may have changed something.
     #[inline]
-    pub(crate) fn changed(
-        self,
-        context: &mut RequestContext,
-        is_silent: bool,
-        is_partial: bool,
-        touched: impl FnOnce(&mut Vec<Footprint>),
-    ) {
-        let footprints = context.client.unconfirmed.touch(touched);
-        self.list(context, is_partial, Did::Change { footprints, is_silent });
+    pub(crate) fn changed(self, context: &mut RequestContext, is_silent: bool, is_partial: bool) {
+        self.list(context, is_partial, Did::Change { is_silent });
     }
 
     #[inline]
     fn list(self, context: &mut RequestContext, is_partial: bool, did: Did) {
         // The error of a `noreply` is in the output only until it is counted.
-        let is_silent = matches!(did, Did::Change { is_silent: true, .. });
+        let is_silent = matches!(did, Did::Change { is_silent: true });
         let reply = self.output_len..if is_silent { self.output_len } else { context.out.len() };
         context.client.unconfirmed.entries.push(Entry { reply, forwarded: self.forwarded, is_partial, did });
         self.end(context);
@@ -256,12 +248,11 @@ fn is_exec(context: &RequestContext, args: Args) -> bool {
 
 impl Transaction {
     #[cold]
-    fn of(sharding: &Sharding, client: &Client) -> Box<Transaction> {
+    fn of(client: &Client) -> Box<Transaction> {
         let queue = || client.multi.iter().flat_map(|multi| &multi.queue);
         let commands = || queue().map(|(row, _)| row.command);
         let mut transaction = Transaction {
             has_script: commands().any(|command| command.flags.has(flag::SCRIPT)),
-            may_change: !commands().all(only_reads),
             is_watched: !client.watching.keys.is_empty(),
             ..Transaction::default()
         };
@@ -272,11 +263,6 @@ impl Transaction {
         }) {
             let requests = transaction.requests.insert(Vec::new());
             queue().for_each(|(_, args)| args.as_args().write_request(requests));
-        }
-        for (row, args) in
-            queue().filter(|(row, _)| client.unconfirmed.has_reads() && !only_reads(row.command))
-        {
-            footprint::of_request(sharding, row.command, args.as_args(), &mut transaction.footprints);
         }
         Box::new(transaction)
     }
@@ -294,10 +280,28 @@ pub(crate) struct Answered {
     pub(crate) answers: Inserts,
     /// The indexes of those that this node has answered itself, and has yet to confirm; ascending.
     pub(crate) unconfirmed: Vec<usize>,
-    /// What the distributed transactions among them may have changed.
-    pub(crate) footprints: Vec<Footprint>,
+    /// Set if they are reads, and the later ones have to run again.
+    pub(crate) cut: Option<Cut>,
     /// Whether a request of the batch has failed the check of the lease.
     pub(crate) has_lapsed: bool,
+}
+
+/// Where the answers to a batch of reads stop being valid. All reads behind that have to run again, unless they have kept their answers.
+#[derive(Clone, Copy)]
+pub(crate) struct Cut {
+    /// The index of the forwarded request after which this node's own reads are outdated.
+    pub(crate) after: usize,
+    /// Whether that request has to run again too.
+    pub(crate) is_void: bool,
+    /// Whether they take locks this time, instead of another validation.
+    pub(crate) needs_locks: bool,
+}
+
+impl Cut {
+    /// Whether the answer to the forwarded request with this `index` is outdated.
+    pub(crate) fn covers(self, index: usize) -> bool {
+        index + usize::from(self.is_void) > self.after
+    }
 }
 
 /// What takes the place of a reply that was not confirmed, or of a forwarded request.
@@ -334,14 +338,13 @@ impl Unconfirmed {
         !self.requests.is_empty()
     }
 
-    /// Keeps the footprints of a change if an earlier request may have to run again; returns where.
+    /// How many requests were forwarded before the last of these reads.
     #[inline]
-    fn touch(&mut self, touched: impl FnOnce(&mut Vec<Footprint>)) -> Range<usize> {
-        let start = self.footprints.len();
-        if self.has_reads() {
-            touched(&mut self.footprints);
+    pub(crate) fn forwarded_before_last(&self) -> usize {
+        if !self.has_reads() {
+            return 0;
         }
-        start..self.footprints.len()
+        self.entries.iter().rfind(|entry| entry.is_read()).map_or(0, |last| last.forwarded)
     }
 
     /// Notes that `len` bytes were inserted into the output at `at`, before the last reply.
@@ -356,6 +359,7 @@ impl Unconfirmed {
         let (command, args) = (table::by_number(waiter.row).command, waiter.request.as_args());
         let caller = Requester { db: waiter.db, ..Requester::of(client, waiter.proto) };
         let forwarded = client.pipeline.forwarded.len();
+        order::note_unconfirmed(client, None);
         let this = &mut client.unconfirmed;
         let did = if only_reads(command) && !reply.is_empty() {
             let start = this.requests.len();
@@ -363,65 +367,78 @@ impl Unconfirmed {
             let request = start..this.requests.len();
             Did::Read { request, form: Form::Single, caller }
         } else {
-            let footprints =
-                this.touch(|all| footprint::of_request(&Sharding::default(), command, args, all));
-            Did::Change { footprints, is_silent: reply.is_empty() }
+            Did::Change { is_silent: reply.is_empty() }
         };
         this.entries.push(Entry { reply, forwarded, is_partial: false, did });
     }
 
-    /// Decides what replaces the replies, which have not been confirmed, and the forwarded requests of the same batch.
-    /// Returns that in order, each with its place among the unsent bytes of `out`.
+    /// Decides what replaces the replies and the forwarded requests of a batch. Returns that in order, each with its place among the
+    /// unsent bytes of `out`. If the replies `are_confirmed`, only those behind a [`Cut`] are replaced.
     pub(crate) fn revise(
         self,
         state: &State,
         out: &Output,
         answered: Answered,
+        are_confirmed: bool,
     ) -> Vec<(Range<usize>, Revised)> {
         debug_assert!(
             self.entries.last().is_none_or(|last| last.reply.end <= out.len()),
             "output was sent while replies were listed"
         );
-        let Answered { mut requests, mut answers, unconfirmed, footprints, .. } = answered;
-        let Unconfirmed { mut entries, requests: bytes, footprints: touched, .. } = self;
-        let mut later = Later { state, changed: Footprints::default(), used: Footprints::default() };
-        later.note_change(&footprints);
+        let Answered { requests, answers, unconfirmed, cut, .. } = answered;
+        let Unconfirmed { mut entries, requests: bytes, .. } = self;
+        if are_confirmed {
+            // A change among reads can only be SPUBLISH, whose message leaves after all of them.
+            entries.retain(|entry| entry.is_read() && cut.is_some_and(|cut| entry.forwarded > cut.after));
+        }
+        let changes = requests.iter().filter(|request| !is_read(request)).count()
+            + entries.iter().filter(|entry| matches!(entry.did, Did::Change { .. })).count();
+        let mut revision = Revision { state, changes, has_repeated: false };
         let mut revised = Vec::with_capacity(entries.len() + requests.len());
+        let mut entries = entries.into_iter().peekable();
+        let mut forwarded = requests.into_iter().zip(answers).enumerate().peekable();
         loop {
-            if let Some(entry) = entries.pop_if(|entry| entry.forwarded >= requests.len()) {
-                revised.push((entry.reply.clone(), later.revise_entry(entry, &bytes, &touched)));
-            } else if let Some((request, (mark, answer))) = requests.pop().zip(answers.pop()) {
+            let next = forwarded.peek().map_or(usize::MAX, |(index, _)| *index);
+            if let Some(entry) = entries.next_if(|entry| entry.forwarded <= next) {
+                revised.push((entry.reply.clone(), revision.of_entry(entry, &bytes)));
+            } else if let Some((index, (request, (mark, answer)))) = forwarded.next() {
                 let at = out.len_before(mark);
-                let is_confirmed = unconfirmed.binary_search(&requests.len()).is_err();
-                revised.push((at..at, later.revise_forwarded(request, answer, is_confirmed)));
+                let new = if cut.is_some_and(|cut| cut.covers(index)) && !answer.is_empty() {
+                    Revised::Reply(answer)
+                } else {
+                    let is_outdated = cut.is_some_and(|cut| cut.covers(index));
+                    let stands =
+                        !is_outdated && (are_confirmed || unconfirmed.binary_search(&index).is_err());
+                    revision.of_forwarded(request, answer, stands)
+                };
+                revised.push((at..at, new));
             } else {
-                revised.reverse();
                 return revised;
             }
         }
     }
 }
 
-/// The requests that come later in the pipeline than the one being revised, except those that will run again.
-struct Later<'s> {
-    state: &'s State,
-    /// What they may have changed.
-    changed: Footprints,
-    /// What they have changed or read.
-    used: Footprints,
+/// Whether a forwarded request has changed nothing, and can be sent again.
+fn is_read(request: &Forwarded) -> bool {
+    !request.parts.is_empty() && request.parts.iter().all(part_only_reads)
 }
 
-impl Later<'_> {
-    fn note_change(&mut self, footprints: &[Footprint]) {
-        self.changed.add(footprints);
-        self.used.add(footprints);
-    }
+/// Goes through the requests of a batch in their order.
+struct Revision<'s> {
+    state: &'s State,
+    /// How many changes are yet to come. A read cannot run again before the last of them.
+    changes: usize,
+    /// Whether a read is to run again, so that all behind it have to.
+    has_repeated: bool,
+}
 
-    fn revise_entry(&mut self, entry: Entry, requests: &[u8], footprints: &[Footprint]) -> Revised {
+impl Revision<'_> {
+    fn of_entry(&mut self, entry: Entry, requests: &[u8]) -> Revised {
         let unknown = Revised::Unknown { is_partial: entry.is_partial };
         match entry.did {
-            Did::Change { footprints: own, is_silent } => {
-                self.note_change(&footprints[own]);
+            Did::Change { is_silent } => {
+                self.changes -= 1;
                 if is_silent { Revised::Silent } else { unknown }
             }
             // Its keys may have changed under the next primary.
@@ -431,110 +448,95 @@ impl Later<'_> {
                 Revised::Reply(out.take_bytes().into())
             }
             Did::Read { request, form, caller } => {
-                let sharding = self.state.keyspace.sharding();
-                let Some(part) = part(self.state, &sharding, caller.db, form, &requests[request]) else {
-                    return unknown;
-                };
-                let merge = if entry.is_partial { Merge::MoreItems } else { Merge::Only };
-                let mut again = Forwarded::new(Mark::default(), SmallVec::from([part]), merge, caller);
-                (again.is_counted, again.sharding) = (false, sharding);
-                if is_bulk_read(&again.parts[0]) && !entry.is_partial {
-                    again.validation = Validation::of(self.state, again.footprints(self.state).len());
-                }
-                if self.are_in_the_way(&again) { unknown } else { Revised::Again(Box::new(again)) }
+                let again = forwarded(self.state, caller, form, &requests[request], entry.is_partial);
+                again.map_or(unknown, |again| self.again(again))
             }
         }
     }
 
-    fn revise_forwarded(&mut self, request: Forwarded, answer: Bytes, is_confirmed: bool) -> Revised {
-        let reads = !request.parts.is_empty() && request.parts.iter().all(part_only_reads);
-        let stands = is_confirmed || request.is_silent;
-        if reads && !stands && !self.are_in_the_way(&request) {
-            return Revised::Again(Box::new(Forwarded { is_counted: false, ..request }));
-        }
-        let footprints = self.footprints(&request);
-        if reads {
-            self.used.add(&footprints);
-        } else {
-            self.note_change(&footprints);
-        }
-        if stands {
+    fn of_forwarded(&mut self, request: Forwarded, answer: Bytes, stands: bool) -> Revised {
+        let is_read = is_read(&request);
+        self.changes -= usize::from(!is_read);
+        if request.is_silent || (stands && !(is_read && self.has_repeated)) {
             Revised::Reply(answer)
+        } else if is_read {
+            self.again(request)
         } else {
             Revised::Unknown { is_partial: request.merge == Merge::MoreItems }
         }
     }
 
-    /// Whether these later requests conflict with `request`, so that the client could notice if it ran again after
-    /// them.
-    fn are_in_the_way(&self, request: &Forwarded) -> bool {
-        let later = if request.parts.iter().all(part_only_reads) { &self.changed } else { &self.used };
-        // An unsharded database keeps the order of all its keys.
-        let is_unsharded = self.state.keyspace.sharding().home(request.caller.db).is_some();
-        is_unsharded && !later.is_empty() || later.meet(&self.footprints(request))
-    }
-
-    fn footprints(&self, request: &Forwarded) -> Vec<Footprint> {
-        // Such a script may have strayed, or may stray when it runs again.
-        if scripts_of(request).any(|(command, args)| !is_confined(self.state, command, args)) {
-            return vec![Footprint::All];
+    fn again(&mut self, mut read: Forwarded) -> Revised {
+        if self.changes > 0 {
+            return Revised::Unknown { is_partial: read.merge == Merge::MoreItems };
         }
-        request.footprints(self.state)
+        self.has_repeated = true;
+        read.is_counted = false;
+        read.validation.take_if(|validation| *validation == Validation::Followed);
+        Revised::Again(Box::new(read))
     }
 }
 
-/// The part that has another node answer the request in `bytes`, which is in database `db`.
-fn part(state: &State, sharding: &Sharding, db: usize, form: Form, bytes: &[u8]) -> Option<Part> {
-    let part = part_by_slot(state, form, bytes)?;
-    let is_displaced = sharding.has_regions(db) && matches!(part.target, Target::Partition(_));
-    let first = is_displaced.then(|| footprint::reach_of(state, sharding, db, &part).iter().next()).flatten();
-    Some(Part { target: first.map_or(part.target, Target::Partition), ..part })
-}
-
-/// Whether a read is one that the primary takes for a part of a split request, and so does not make atomic.
-fn is_bulk_read(part: &Part) -> bool {
-    let is_spread = |row: &Row| matches!(row.command.spread, Spread::Keys(..));
-    part.form == Form::Memcached
-        || (part.form == Form::Single && table::find(part.requests[0].as_args()).is_ok_and(is_spread))
-}
-
-/// [`part`] in a sharded database.
-fn part_by_slot(state: &State, form: Form, mut bytes: &[u8]) -> Option<Part> {
+/// The request that has a primary answer the one in `bytes`, which has run here and changed nothing.
+fn forwarded(
+    state: &State,
+    caller: Requester,
+    form: Form,
+    bytes: &[u8],
+    is_partial: bool,
+) -> Option<Forwarded> {
+    let mut part = match form {
+        Form::Memcached => memcache::part(Target::Partition(0), bytes, true),
+        _ => parse(form, bytes)?,
+    };
+    let sharding = state.keyspace.sharding();
+    let partitions = reach_of(state, &sharding, caller.db, &part);
+    let single = (form == Form::Single).then(|| table::find(part.requests[0].as_args()).ok()).flatten();
+    // For a client that is redirected, KEYS and the like cover only the node that is asked.
+    let is_whole = single.is_some_and(|row| table::is_whole(row.command));
+    let first = partitions.iter().next().unwrap_or_default();
+    part.target = if is_whole { Target::Node(state.cluster.me()) } else { Target::Partition(first) };
+    let only = Some(first).filter(|_| !is_whole && partitions.iter().count() == 1);
+    part.is_recorded = !part.is_repeatable && only.is_some();
+    // The primary takes these for parts of a split request, and so does not make them atomic.
+    let mut keys = 0;
     if form == Form::Memcached {
-        return memcache::read_again(state, bytes);
+        memcache::each_key(state, bytes, |_| keys += 1);
+        part.places.extend((0..keys).filter(|_| keys > 1));
+    } else if let Some(row) = single.filter(|row| matches!(row.command.spread, Spread::Keys(..))) {
+        spec::visit(row.command, part.requests[0].as_args(), &mut |_, _| keys += 1);
     }
+    let validation = Validation::of(keys).filter(|_| !is_partial);
+    let is_plain = !is_partial && part.form.token().is_none();
+    let grouping = Grouping {
+        partition: only.filter(|_| is_plain && validation.is_none()),
+        is_read: is_plain && part.is_repeatable && (only.is_some() || validation.is_some()),
+    };
+    let merge = if is_partial { Merge::MoreItems } else { Merge::Only };
+    let request = Forwarded::new(Mark::default(), SmallVec::from([part]), merge, caller);
+    Some(Forwarded { sharding, validation, grouping, ..request })
+}
+
+/// A part, without its target, for the command or the transaction in `bytes`.
+fn parse(form: Form, mut bytes: &[u8]) -> Option<Part> {
     let mut parser = RequestParser::new();
     let limits = Limits { max_bulk: bytes.len(), ..Limits::default() };
     let mut requests = SmallVec::<OwnedArgs, 1>::new();
-    let mut footprints = Vec::new();
     let mut commands = Vec::new();
     while !bytes.is_empty() {
         let consumed = parser.parse(bytes, &limits).ok()??.consumed;
         let args = parser.args(bytes);
-        let command = table::find(args).ok()?.command;
-        footprint::of_request(&Sharding::default(), command, args, &mut footprints);
-        commands.push(command);
+        commands.push(table::find(args).ok()?.command);
         requests.push(args.into());
         bytes = &bytes[consumed..];
     }
-    let mut partitions = footprints.iter().filter_map(|footprint| match footprint {
-        Footprint::Key(partition, _) | Footprint::Partition(partition) => Some(*partition),
-        Footprint::All => None,
-    });
-    let first = partitions.next();
-    let target = match first {
-        // For a client that is redirected, KEYS and the like cover only the node that is asked.
-        None if form == Form::Single && table::is_whole(commands.first()?) => {
-            Target::Node(state.cluster.me())
-        }
-        _ => Target::Partition(first.unwrap_or_default()),
-    };
-    let form = if form == Form::Single {
-        Part::new(target, commands.first()?, requests[0].as_args()).form
-    } else {
-        form
-    };
-    let is_repeatable = commands.iter().all(|command| only_reads(command));
-    let is_recorded = !is_repeatable && partitions.all(|other| Some(other) == first);
-    Some(Part { target, requests, form, is_repeatable, is_recorded, places: Vec::new() })
+    let blocks = form == Form::Single && commands.first()?.needs_attempts(requests[0].as_args());
+    Some(Part {
+        target: Target::Partition(0),
+        requests,
+        form: if blocks { Form::Blocking(0) } else { form },
+        is_repeatable: commands.iter().all(|command| only_reads(command)),
+        is_recorded: false,
+        places: Vec::new(),
+    })
 }

@@ -486,8 +486,6 @@ pub mod flag {
     pub(crate) const EXEC: Flags = Flags(1 << 27);
     /// Internal: stores strings as they were sent.
     pub(crate) const KEEPS_STRINGS: Flags = Flags(1 << 28);
-    /// Internal: other clients take it as a sign that the commands before it are done.
-    pub(crate) const SIGNAL: Flags = Flags(1 << 29);
     /// Internal: acts on a transaction that is being queued, instead of being queued in it.
     pub(crate) const RUNS_IN_MULTI: Flags = Flags(1 << 30);
     /// Internal: runs or changes scripts, for which it must take the script lock.

@@ -19,8 +19,8 @@ pub(crate) enum Fact {
     Swaps,
     /// Removes all keys of its databases.
     Flushes,
-    /// Deletes what applications use as locks: keys, and fields or members by name (`place/waves/signal.rs`).
-    Releases,
+    /// Changes nothing but the [`Requester`](crate::engine::client::Requester) of later requests, or their replies.
+    SetsRequester,
     /// Its argument after the subcommand names a cache, whose database it uses.
     NamesCache,
     /// Removes that cache, whose keys must go first.
@@ -103,6 +103,8 @@ pub(crate) enum Fact {
     DiffersByCopy,
     /// It stands for the commands that only upstream servers know.
     Foreign,
+    /// It runs a request of memcached in a transaction.
+    RunsItem,
     /// It exists on `sentinel-port`.
     OfSentinel,
     /// It does not exist on `sentinel-port`, although its container does.

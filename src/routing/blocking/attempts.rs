@@ -8,7 +8,7 @@ use crate::engine::place::forwarded::{Form, Part, Parts, Target};
 use crate::engine::record::{self, report::Report};
 use crate::engine::run::blocking::{Nothing, Vain};
 use crate::engine::table::command::Group;
-use crate::engine::table::footprint::reach_of;
+use crate::engine::table::parts::reach_of;
 use crate::engine::table::{self, Row};
 use crate::routing::peer::held;
 use crate::routing::{PendingRequest, Run, ask_all, network, size};

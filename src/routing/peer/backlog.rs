@@ -2,11 +2,10 @@
 
 use super::{Peer, Tried};
 use crate::cluster::link::{Frame, Sender};
-use crate::engine::place::locked;
+use crate::engine::place::locked::Horizon;
 use crate::engine::run::blocking::{self, vain::read_request};
 use crate::routing::header::{Kind, RequestHeader};
 use crate::state::sync::ticket::Ticket;
-use crate::state::transaction::Place;
 use crate::worker::Worker;
 use crate::worker::tasks::spawn_local;
 use futures_util::future::LocalBoxFuture;
@@ -24,10 +23,17 @@ const MAX_FAILURES: usize = 64;
 #[derive(Default)]
 pub(super) struct Backlog {
     queue: VecDeque<Deferred>,
-    /// The number of requests in `queue` for each connection.
-    counts: HashMap<u64, usize>,
+    /// The connections that have requests in `queue`.
+    connections: HashMap<u64, Waiting>,
     /// Set while a task works it off.
     task: Option<Waker>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    count: usize,
+    /// That of its first request.
+    horizon: Option<Horizon>,
 }
 
 struct Deferred {
@@ -35,8 +41,6 @@ struct Deferred {
     client: u64,
     sender: Sender,
     frame: Frame,
-    /// This node's horizon when it came.
-    horizon: Place,
     readiness: Readiness,
 }
 
@@ -71,7 +75,7 @@ impl Backlog {
     /// Whether the peer's connection `client` has requests here.
     #[inline]
     pub(super) fn has(&self, client: u64) -> bool {
-        self.counts.contains_key(&client)
+        self.connections.contains_key(&client)
     }
 
     /// Has its task look for requests that may be tried.
@@ -81,7 +85,7 @@ impl Backlog {
 
     pub(super) fn clear(&mut self) {
         self.queue.clear();
-        self.counts.clear();
+        self.connections.clear();
         self.wake();
     }
 
@@ -110,10 +114,13 @@ impl Peer {
         if !is_first {
             self.fetch_ahead(client, &frame);
         }
-        let (horizon, readiness) =
-            (self.worker.state.cluster.horizon(), Readiness::new(&self.worker, ticket));
-        self.backlog.queue.push_back(Deferred { client, sender: sender.clone(), frame, horizon, readiness });
-        *self.backlog.counts.entry(client).or_default() += 1;
+        let readiness = Readiness::new(&self.worker, ticket);
+        self.backlog.queue.push_back(Deferred { client, sender: sender.clone(), frame, readiness });
+        let waiting = self.backlog.connections.entry(client).or_default();
+        waiting.count += 1;
+        if is_first {
+            waiting.horizon = self.client.request.horizon.take();
+        }
         if self.backlog.task.is_none() {
             self.backlog.task = Some(Waker::noop().clone());
             spawn_local(work_off(Rc::clone(this)));
@@ -125,7 +132,7 @@ impl Peer {
     /// Ends the searches of a connection that is gone, and the attempts of its blocking request. If it `has_given_up`, a lone request that
     /// has not begun is refused too.
     pub(crate) fn abandon(&mut self, client: u64, has_given_up: bool) {
-        let Some(&count) = self.backlog.counts.get(&client) else { return };
+        let Some(&Waiting { count, .. }) = self.backlog.connections.get(&client) else { return };
         let mut is_needless = has_given_up && count == 1;
         self.backlog.wake();
         for deferred in self.backlog.queue.iter_mut().filter(|deferred| deferred.client == client) {
@@ -153,10 +160,12 @@ impl Peer {
 
     /// Notes that a request of a connection has left the backlog. With its last one, its fetches are dropped.
     fn note_dequeued(&mut self, client: u64) {
-        if let Entry::Occupied(mut count) = self.backlog.counts.entry(client) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+        if let Entry::Occupied(mut entry) = self.backlog.connections.entry(client) {
+            let waiting = entry.get_mut();
+            waiting.count -= 1;
+            waiting.horizon = waiting.horizon.and_then(Horizon::for_next);
+            if waiting.count == 0 {
+                entry.remove();
                 self.fetches.remove(&client);
             }
         }
@@ -165,9 +174,12 @@ impl Peer {
     /// Handles a request that has waited.
     fn try_again(&mut self, this: &Rc<RefCell<Peer>>, deferred: &Deferred) -> Tried {
         self.with_fetches(deferred.client, |peer| {
-            peer.client.request.horizon = Some(deferred.horizon);
+            let connections = &peer.backlog.connections;
+            peer.client.request.horizon =
+                connections.get(&deferred.client).and_then(|waiting| waiting.horizon);
             let tried = peer.handle(this, &deferred.sender, &deferred.frame);
-            peer.client.request.horizon = None;
+            let horizon = peer.client.request.horizon.take();
+            peer.backlog.connections.entry(deferred.client).and_modify(|waiting| waiting.horizon = horizon);
             tried
         })
     }
@@ -197,7 +209,6 @@ async fn work_off(this: Rc<RefCell<Peer>>) {
         let mut tried = VecDeque::new();
         for _ in 0..peer.backlog.queue.len() {
             let Some(mut deferred) = peer.backlog.queue.pop_front() else { break };
-            locked::renew_horizon(&worker.state, &mut deferred.horizon);
             if stuck.contains(&deferred.client) || matches!(deferred.readiness, Readiness::Waiting(_)) {
                 stuck.insert(deferred.client);
                 tried.push_back(deferred);

@@ -1,9 +1,9 @@
-//! Sends what is left of a pipeline again in one wave, after a failover or a hand-over.
+//! Sends what is left of a pipeline again at once, after a failover or a hand-over.
 //!
 //! The first part that has failed is retried alone (`retry.rs`), and so finds out when its keys are served again. The parts behind it then
 //! leave together, as far as sending them again is all that they need. Each still goes through the retry loop, which now finds its answer.
 //!
-//! Invariant: a part is sent only if each earlier one for its node is answered, or leaves before it in the same wave.
+//! Invariant: a part is sent only if each earlier one for its node is answered, or leaves before it at the same time.
 
 use super::as_distributed;
 use super::retry::{Recovery, has_scattered, recovery, spans_nodes};
@@ -11,7 +11,6 @@ use super::split::{group_by_partition, split_by_key};
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
 use crate::engine::client::Client;
-use crate::engine::place::confined::scripts_of;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Parts, Target};
 use crate::engine::table::command::Merge;
 use crate::ordered::VecMap;
@@ -20,30 +19,29 @@ use crate::routing::size::Sent;
 use crate::routing::{Asked, Asks, large, node_of, send, size};
 use crate::transport::data::{Refusal, open_link};
 use crate::worker::Worker;
-use std::cell::LazyCell;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// Size limit of each resent wave after the first. Without a limit, resending would take quadratic time if every request
+/// Size limit of each round of resending after the first. Without a limit, resending would take quadratic time if every request
 /// made its node refuse the rest.
 const MIN_SPAN: usize = 32;
-/// How much that limit grows for each request that has been answered since the last wave.
+/// How much that limit grows for each request that has been answered since the last round.
 const SPAN_PER_ANSWER: usize = 8;
 
-/// Sends the requests of one wave again, or the parts of one request.
+/// Sends the requests of one stage again, or the parts of one request.
 #[derive(Default)]
 pub(in crate::routing) struct Resender {
     /// The numbers of the parts that were sent for the first time. Their records are kept until this is dropped.
     numbers: Vec<Numbers>,
-    /// How many requests or parts were unanswered when the last wave was sent.
+    /// How many requests or parts were unanswered when the last round was sent.
     left: Option<usize>,
-    /// How many of them that wave has left out.
+    /// How many of them that round has left out.
     left_out: usize,
     /// Set once an answer has been dropped.
     room: Option<Room>,
 }
 
-/// How many requests a wave may have for the memory of their answers.
+/// How many requests a round may have for the memory of their answers.
 #[derive(Clone, Copy)]
 struct Room {
     /// Shrinks while answers are dropped, as sending them is wasted then, and grows otherwise.
@@ -87,8 +85,7 @@ impl Resender {
             slot.settle(worker, asked).await;
         }
         split(worker, requests, count, asked, first);
-        let followed = LazyCell::new(|| run::followed(&worker.state, requests));
-        let is_followed = |nth: usize| followed.binary_search_by(|other| nth.cmp(other)).is_ok();
+        let is_followed = run::followed(&worker.state, requests);
         let sent = if size::may_repeat(&worker.state, requests) { Sent::Resent } else { Sent::InFixedBatch };
         self.send(worker, client, &mut slots(requests, count), &mut asked[first..], &is_followed, sent);
     }
@@ -109,15 +106,15 @@ impl Resender {
         self.send(worker, client, &mut slots, asked, &|_| false, Sent::InFixedBatch);
     }
 
-    /// Limits further waves, as an answer of so many `bytes` had to wait for memory. So many requests are `left` behind it.
+    /// Limits further rounds, as an answer of so many `bytes` had to wait for memory. So many requests are `left` behind it.
     pub(in crate::routing) fn expect_answers_of(&mut self, bytes: usize, left: usize) {
         let most = crate::memory::window() / bytes.max(1);
-        // One that the last wave has left out was dropped before, and does not show that this wave was too long.
+        // One that the last round has left out was dropped before, and does not show that this round was too long.
         let divisor = if left < self.left_out { 1 } else { 8 };
         self.room = Some(Room { now: self.room.map_or(most, |room| most.min(room.now / divisor)), most });
     }
 
-    /// How many of those that are `left` the next wave may have.
+    /// How many of those that are `left` the next round may have.
     fn span(&mut self, left: usize) -> usize {
         let most = self.room.map_or(left, |room| room.now.min(left));
         if let Some(room) = &mut self.room {
@@ -146,7 +143,6 @@ impl Resender {
         let numbers = self.numbers.push_mut(Numbers::new(worker, asked.len()));
         // A link becomes `None` once a part is not sent. This node has none: its own parts run in their turn.
         let mut links = VecMap::<NodeId, Option<Sender>>::new();
-        let mut scripts = Scripts::default();
         for (nth, (slot, asked)) in slots.zip(asked).enumerate() {
             let run = match slot.need(worker, asked) {
                 Need::Nothing => continue,
@@ -154,10 +150,7 @@ impl Resender {
                 Need::Splitting | Need::RetryLoop => return,
             };
             let Some(node) = node_of(&map, slot.part) else { return };
-            if !scripts.let_pass(slot, node)
-                || cluster.local_map().version != map.version
-                || client.shared.has_given_up()
-            {
+            if cluster.local_map().version != map.version || client.shared.has_given_up() {
                 return;
             }
             let follows = links.contains_key(&node);
@@ -240,7 +233,6 @@ impl Slot<'_> {
         let is_plain = matches!(part.target, Target::Partition(_))
             && !matches!(request.merge, Merge::Scan(_))
             && !request.begins_watch()
-            && !request.locks_first()
             && !large::is_large(part)
             && part.form.token().is_none()
             && worker.state.keyspace.is_sharded_as(&request.sharding)
@@ -256,54 +248,18 @@ impl Slot<'_> {
     }
 }
 
-/// The unanswered scripts of a wave. A request may share their wave only because one node was to run them all in order
-/// (`engine/place/waves.rs`). Under a new map it may go to another node, and could overtake them. That is allowed only
-/// for bulk loading.
-#[derive(Default)]
-struct Scripts {
-    /// The target of the latest.
-    latest: Option<Target>,
-    /// Their node and their source or digest, if they all have the same.
-    node: Option<NodeId>,
-    called: Option<Vec<u8>>,
-}
-
-impl Scripts {
-    /// Whether the part in `slot` may go to `node` before they are answered. If it is a script, it becomes one of them.
-    fn let_pass(&mut self, slot: Slot, node: NodeId) -> bool {
-        // A request of several parts is no script.
-        let script = (slot.request.parts.len() == 1).then(|| scripts_of(slot.request).next()).flatten();
-        let called = script.as_ref().map(|(_, args)| &args[1]);
-        let is_same = called == self.called.as_deref();
-        let is_bulk = self.called.is_some() && (is_same || self.latest == Some(slot.part.target));
-        let may_pass = self.latest.is_none() || self.node == Some(node) || is_bulk;
-        if let Some(called) = called {
-            if self.latest.replace(slot.part.target).is_none() {
-                self.node = Some(node);
-                self.called = Some(called.to_vec());
-            } else {
-                self.node.take_if(|common| *common != node);
-                if !is_same {
-                    self.called = None;
-                }
-            }
-        }
-        may_pass
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn waves_shrink_only_if_their_own_answers_are_dropped() {
+    fn rounds_shrink_only_if_their_own_answers_are_dropped() {
         let mut resender = Resender { room: Some(Room { now: 16, most: 16 }), ..Resender::default() };
         assert_eq!(resender.span(100), 16);
-        // The request behind the wave has lost its first answer.
+        // The request behind the round has lost its first answer.
         resender.expect_answers_of(1, 83);
         assert_eq!(resender.span(83), 16);
-        // So has the last one of this wave.
+        // So has the last one of this round.
         resender.expect_answers_of(1, 67);
         assert!(resender.span(67) < 8);
     }

@@ -11,8 +11,8 @@ use crate::engine::place::forwarded::{Forwarded, Part, Target, by_primary};
 use crate::engine::record::report::Report;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
-use crate::engine::table::footprint::{self, Footprints, part_changes, part_only_reads};
 use crate::engine::table::needs::reach;
+use crate::engine::table::parts::{part_changes, part_only_reads};
 use crate::routing::here::run_here;
 use crate::routing::outcome::Failure;
 use crate::routing::size::Sent;
@@ -173,7 +173,8 @@ impl PendingRequest<'_> {
             }
             has_not_run = refusal == Some(Refusal::Misrouted);
             match recovery(&worker.state, self.request, part, later, run, &error) {
-                Recovery::Again => {}
+                // The reads behind it may have been answered, and must not show an older state than it will.
+                Recovery::Again => self.client.request.has_repeated_read |= !error.is_harmless(),
                 Recovery::Now => continue,
                 Recovery::Each => return Box::pin(self.resolve_each(part)).await,
                 Recovery::Recall => run.attempt.before += 1,
@@ -261,7 +262,9 @@ pub(super) fn recovery(
         error if error.is_harmless() => Recovery::Again,
         _ if run.attempt.before == u8::MAX => Recovery::Unknown(Cause::Unserved),
         _ if run.attempt.is_followed => Recovery::Recall,
-        _ if part_only_reads(part) && !is_followed_by_change(state, request, part, later) => Recovery::Again,
+        _ if part_only_reads(part) && !later.iter().flat_map(|it| &it.parts).any(part_changes) => {
+            Recovery::Again
+        }
         // A repeated read, or read-only script, would see the client's later changes.
         _ if part_only_reads(part) && !matches!(part.target, Target::Node(_)) => {
             Recovery::Unknown(Cause::Overtaken)
@@ -279,30 +282,6 @@ pub(super) fn recovery(
 /// The node that serves the part under the current map.
 fn serving_node(worker: &Worker, part: &Part) -> Option<NodeId> {
     node_of(&worker.state.cluster.local_map(), part)
-}
-
-/// Whether the client has already sent changes to the same keys, or the same unsharded database, after this part of
-/// `request`. If the part's answer is lost, these may have run, and a read that is sent again would return what came after it.
-fn is_followed_by_change(state: &State, request: &Forwarded, part: &Part, later: &[Forwarded]) -> bool {
-    let mut read = Footprints::default();
-    let mut footprints = Vec::new();
-    footprint::of_part(state, part, &mut footprints);
-    read.add(&footprints);
-    let is_unsharded = state.keyspace.sharding().home(request.caller.db).is_some();
-    // Every read of a pipeline comes here, so most changes are dismissed without a look at their keys.
-    let is_apart = |change: &Part| {
-        // Footprints place keys by their slots, so this shortcut needs the default sharding.
-        let is_in_one =
-            change.is_recorded && change.places.len() <= 1 && state.keyspace.sharding().is_default();
-        is_in_one && matches!(change.target, Target::Partition(partition) if !read.reach(partition))
-    };
-    let parts = later.iter().flat_map(|other| other.parts.iter().map(|part| (other.caller.db, part)));
-    parts.filter(|(_, part)| !is_apart(part) && part_changes(part)).any(|(db, change)| {
-        footprints.clear();
-        footprint::of_part(state, change, &mut footprints);
-        let is_in_same_unsharded_db = is_unsharded && db == request.caller.db;
-        is_in_same_unsharded_db || read.meet(&footprints)
-    })
 }
 
 /// Whether the node that a part is for no longer serves all keys of its `request`, which is in database `db`.
@@ -369,19 +348,28 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::routing::run::tests::forwarded;
+    use std::time::Instant;
 
     /// A client sends `LINDEX key -1` and `RPUSH key x` together, and the key's node dies after it has run both. Sent
     /// again to the next node, the LINDEX would return the x.
     #[test]
     fn reads_are_not_sent_again_after_a_later_change() {
         let state = State::new(Config::default(), 1, Default::default());
-        let follows = |read: &str, later: &[&str]| {
-            let read = forwarded(read);
-            let later: Vec<Forwarded> = later.iter().copied().map(forwarded).collect();
-            is_followed_by_change(&state, &read, &read.parts[0], &later)
+        let error = CallError::Unknown(Arc::new(LinkError::Lost));
+        let run = Run {
+            attempt: Default::default(),
+            began: Instant::now(),
+            version: 0,
+            kept_until_ns: 0,
+            reads_copy: false,
         };
-        assert!(!follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}2 x", "rpush b x"]));
-        assert!(follows("lindex {a}1 -1", &["llen {a}1", "rpush {a}1 x"]));
-        assert!(follows("sinter a b", &["sadd b x"]));
+        let is_sent_again = |later: &[&str]| {
+            let read = forwarded("lindex {a}1 -1");
+            let later: Vec<Forwarded> = later.iter().copied().map(forwarded).collect();
+            matches!(recovery(&state, &read, &read.parts[0], &later, run, &error), Recovery::Again)
+        };
+        assert!(is_sent_again(&["llen {a}1"]));
+        assert!(!is_sent_again(&["llen {a}1", "rpush {a}1 x"]));
+        assert!(!is_sent_again(&["rpush {a}2 x"]));
     }
 }

@@ -74,7 +74,7 @@ impl PendingRequest<'_> {
 }
 
 /// Splits a part of several keys of `request` into one part per key.
-pub(super) fn split_by_key(request: &Forwarded, part: &Part) -> Vec<Part> {
+pub(in crate::routing) fn split_by_key(request: &Forwarded, part: &Part) -> Vec<Part> {
     let partition_of = |key: &[u8]| request.sharding.partition_of(request.caller.db, key);
     if part.form == Form::Memcached {
         return multiget::split_by_key(part, partition_of);

@@ -1,15 +1,17 @@
-//! Makes a read atomic whose parts have run at different instants, such as an MGET of keys on several nodes.
+//! Lets reads run at once on several nodes, and still take effect in order: those of a pipeline, and the parts of one such as MGET.
 //!
-//! Each part reports for how long its keys had been unchanged (`state/replication/stability.rs`). If that is longer than the request has
-//! taken, all its values held at the instant at which it was sent. Otherwise it is read again (`batch/repeats.rs`). This is
-//! optimistic validation, as in Silo and FaRM. It compares durations, so the nodes' clocks need not agree.
+//! Each answer reports for how long its keys had been unchanged (`state/replication/stability.rs`). If that is longer than the batch has
+//! taken, its values held when the batch began, and until it was sent. Otherwise the batch is [cut](Cut) there, and the rest is read again,
+//! usually under locks. This is optimistic validation, as in Silo and FaRM. It compares durations, so the nodes' clocks need not agree.
 //!
 //! A node of 0.4.0 reports nothing, so its keys are always read again.
 
 use super::PendingRequest;
+use crate::engine::client::Client;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Forwarded, Validation};
 use crate::engine::record::report::{self, Report};
+use crate::engine::settle::unconfirmed::Cut;
 use crate::engine::table;
 use crate::routing::outcome::Failure;
 use crate::routing::unserved_error;
@@ -17,32 +19,59 @@ use crate::state::State;
 use crate::state::replication::read_leases::with_margin;
 use crate::worker::codec::MEMCACHED_ERROR;
 
-/// Whether the answers to `request` need no second read. The `report` has those of all its parts.
-pub(in crate::routing) fn passes(state: &State, request: &Forwarded, report: &Report) -> bool {
-    request.validation.is_none_or(|Validation { count, since_ns, .. }| {
-        let unchanged = report.unchanged();
-        unchanged.count == count.get() as usize
-            && unchanged.for_ns > with_margin(state.cluster.now_ns() - since_ns)
-    })
+/// Gives the forwarded requests of `client` the validations that they need, as they are about to be sent at once. Returns whether any
+/// has one.
+#[inline]
+pub(in crate::routing) fn begin(state: &State, client: &mut Client) -> bool {
+    let before_own_read = client.unconfirmed.forwarded_before_last();
+    let pipeline = &mut client.pipeline;
+    if before_own_read == 0 && pipeline.forwarded.len() == 1 && pipeline.forwarded[0].validation.is_none() {
+        return false;
+    }
+    let grouping = pipeline.grouping();
+    if before_own_read == 0 && grouping.partition.is_some() {
+        return false;
+    }
+    if before_own_read == 0 {
+        pipeline.order.since_ns = state.cluster.now_ns();
+    }
+    let followed = before_own_read.max(pipeline.forwarded.len() - 1);
+    for request in &mut pipeline.forwarded[..followed] {
+        debug_assert!(request.grouping.is_read, "only reads are on their way to several partitions at once");
+        request.validation.get_or_insert(Validation::Followed);
+    }
+    true
 }
 
-/// Notes that the parts of `request` are about to be sent, which may be long after it was placed.
+/// Whether the answer to `request` is valid, `elapsed_ns` after its batch began. The `report` has those of all its parts.
 #[inline]
-pub(in crate::routing) fn begin(state: &State, request: &mut Forwarded) {
-    if let Some(validation) = &mut request.validation {
-        validation.since_ns = state.cluster.now_ns();
-    }
+pub(in crate::routing) fn passes(request: &Forwarded, report: &Report, elapsed_ns: u64) -> bool {
+    let Some(validation) = request.validation else { return true };
+    let unchanged = report.unchanged();
+    let is_complete = match validation {
+        Validation::Followed => unchanged.count > 0,
+        Validation::Atomic(count) => unchanged.count == count.get() as usize,
+    };
+    is_complete && unchanged.for_ns > with_margin(elapsed_ns)
+}
+
+/// Where a batch has to be cut for the `answer` to its `request` at `place`, which has not [passed](passes). The rest
+/// needs no locks if it `may_validate` again, and gets shorter.
+pub(in crate::routing) fn cut(
+    request: &Forwarded,
+    place: usize,
+    report: &Report,
+    answer: &[u8],
+    may_validate: bool,
+) -> Cut {
+    // A read that has run at one instant may have taken effect then, if all later ones follow it.
+    let is_whole = !request.is_bulk_read() && report.unchanged().count > 0;
+    let is_error = answer.starts_with(b"-") || answer.starts_with(MEMCACHED_ERROR);
+    let is_void = !is_whole && !is_error;
+    Cut { after: place, is_void, needs_locks: is_void || !may_validate }
 }
 
 impl PendingRequest<'_> {
-    /// Whether the request has to be read again, instead of getting this `answer`. An error shows no keys, and stands.
-    pub(in crate::routing) fn is_invalid(&self, answer: &[u8]) -> bool {
-        !passes(&self.worker.state, self.request, &self.client.report)
-            && self.failure.is_none()
-            && !answer.starts_with(b"-")
-            && !answer.starts_with(MEMCACHED_ERROR)
-    }
-
     /// Reads the keys of a RESP request at one instant.
     pub(in crate::routing) async fn read_under_locks(&mut self) -> Vec<u8> {
         let parts = &self.request.parts;

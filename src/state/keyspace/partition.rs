@@ -39,9 +39,9 @@ pub(crate) use dbs::Dbs;
 pub(crate) use filing::{Requests, UNFILED};
 pub(crate) use promises::{Portion, Promise, ReadyKeys, Taker};
 pub(crate) use sharding::{Sharding, Unsharded};
+pub(crate) use slots::has_hash_tag;
 pub use slots::{PartitionSet, partition_of, slot};
 pub(crate) use slots::{SLOTS, SLOTS_PER_PARTITION, slot_of};
-pub(crate) use slots::{has_hash_tag, hash_tag};
 pub(crate) use uncommitted::Uncommitted;
 pub(crate) use uncommitted::spare::free as free_spare_undo_logs;
 

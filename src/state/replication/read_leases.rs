@@ -14,7 +14,7 @@
 //!
 //! | what | or else |
 //! |---|---|
-//! | a push or deletion that follows a write in a pipeline | a consumer could get a job or a lock, and not find its data |
+//! | whatever follows a write in a pipeline, in another partition | a consumer could get a job or a lock, and not find its data |
 //! | an atomic read of several partitions | two readers could see two writes in opposite orders |
 //! | WATCH | a later read could be older than the watched version |
 //! | the raising of a horizon | a reader could miss a transaction that precedes one which it has seen |

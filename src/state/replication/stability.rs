@@ -109,10 +109,14 @@ impl Partition {
     }
 
     /// The [`uptime_ns`] since which the key with this `hash` has been unchanged, or without one all keys. `None` if a replica may
-    /// still have an older state, or this node is not the primary.
+    /// still have an older state, or if this node is a replica that may not answer for the key.
     pub(crate) fn unchanged_since_ns(&self, hash: Option<u32>) -> Option<u64> {
+        let own = self.replication.as_deref()?;
+        if !self.is_led() {
+            return own.read_lease.as_ref()?.clean_since_ns(hash?);
+        }
         self.confirm_changes();
-        self.replication.as_ref().filter(|_| self.is_led())?.stability.since_ns(hash)
+        own.stability.since_ns(hash)
     }
 }
 

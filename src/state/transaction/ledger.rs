@@ -64,6 +64,8 @@ pub(crate) struct Claim {
     pub(crate) delegated: Option<Box<PartitionSet>>,
     /// Whether the transaction is a script that has exceeded its time limit.
     pub(crate) is_slow: bool,
+    /// At the primary that has voted: whether the vote need not wait for the disk ([`Work::Divisible`](super::Work::Divisible)).
+    pub(crate) is_divisible: bool,
     /// The changes made in place, with their undo log. They are lent to the partition while a command of the
     /// transaction runs.
     pub(crate) uncommitted: Option<Box<Uncommitted>>,
@@ -283,6 +285,7 @@ impl Ledger {
             place: None,
             delegated: None,
             is_slow: false,
+            is_divisible: false,
             uncommitted: None,
             permit,
             waits: None,

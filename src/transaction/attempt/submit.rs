@@ -111,6 +111,11 @@ impl Attempt {
             (command, args),
             request.waiting != Waiting::Denied,
         );
+        if let Some(declared) = self.declared.as_ref().filter(|_| request.in_script)
+            && locks.iter().any(|lock| declared.mode_of(*lock).is_none())
+        {
+            return Err(Abort::Unplanned);
+        }
         if self.mirror.is_some() && !runs_on_copy(command) {
             self.leave_mirror(locks.iter().map(|lock| lock.partition).collect())?;
         }

@@ -2,7 +2,7 @@
 
 use super::{Coordinator, Done, Outcome, watches};
 use crate::engine::admit::permission;
-use crate::engine::place::distributed::Distributed;
+use crate::engine::place::distributed::{Distributed, count_strays};
 use crate::engine::record;
 use crate::engine::table::command::flag;
 use crate::engine::table::facts::Fact;
@@ -55,7 +55,7 @@ impl Coordinator<'_> {
                 }
             }
             None if attempt.is_combined()
-                && request.count_strays(state) == 0
+                && count_strays(state, &request.requests) == 0
                 && request.requests.len() < MIN_COMMANDS_TO_LOCK_HOT_KEY
                 && !plan.hot_keys(state).is_empty() =>
             {
@@ -144,7 +144,7 @@ impl Coordinator<'_> {
             pending: Pending::Ready(delegated.reply),
             is_error_counted: delegated.is_error_counted,
         };
-        Ok(self.answer(attempt, request, vec![done]))
+        Ok(self.answer(attempt, request.kind, &request.requests, [done]))
     }
 }
 

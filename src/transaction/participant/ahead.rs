@@ -20,7 +20,7 @@ pub(super) async fn save_for_snapshot(net: &Net, step: &Step) {
             }
         }
         let Work::Call(call) = work else { continue };
-        let Ok(row) = table::find(call.args.as_args()) else { continue };
+        let Ok(row) = table::find_sent(call.args.as_args()) else { continue };
         while row.command.may_change()
             && let Some(pause) =
                 saves_large_value(&net.worker().state, call.db, row.command, call.args.as_args())

@@ -5,6 +5,7 @@
 
 use super::work::Runner;
 use super::{Response, enter, leads, serves};
+use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::Routed;
 use crate::engine::replay::Replayer;
 use crate::ordered::VecMap;
@@ -17,7 +18,7 @@ use crate::state::transaction::{
     Answer, Caller, Claim, Decision, PartitionChange, Place, Prepared, Record, Stage, Status, StoredChange,
     Terms, TransactionId, Work, encode,
 };
-use crate::state::unix_ms;
+use crate::state::{State, unix_ms};
 use crate::transaction::messages::Announcing;
 use crate::transaction::{Net, OUTCOME_TIMEOUT, within};
 use std::time::Duration;
@@ -55,11 +56,21 @@ pub(super) async fn poll(
             response.note_release(&mut partition);
         }
         let ledger = partition.ledger_mut();
-        let status = ledger.status(id);
+        let mut status = ledger.status(id);
+        let is_divisible = ledger.claim(id).is_some_and(|claim| claim.is_divisible);
         let waits = ledger.claim_mut(id).and_then(|claim| claim.waits.take());
         match waits {
             // Wait only for the vote. Waiting for the later entries of a busy partition would take another round trip.
             Some(waits) => response.waits.append(*waits),
+            // The keys of a pipeline or an MSET must not stay locked until the disk works again. Unless it is ordered, its client is then
+            // told that the outcome is unknown, as the results are missing.
+            None if let Status::Voted(record) = &mut status
+                && is_divisible
+                && has_no_disk(&net.worker().state) =>
+            {
+                record.results.clear();
+                partition.replication.iter().for_each(|own| own.add_unsafe_entries(&mut response.waits));
+            }
             None => response.await_durable(&mut partition),
         }
         if let (Status::Aborted, Some(replication)) = (&status, &mut partition.replication) {
@@ -74,6 +85,12 @@ pub(super) async fn poll(
     } else {
         response.confirm(Answer::Statuses(statuses)).await
     }
+}
+
+/// Whether this node cannot write its log, and no other can take its partitions.
+fn has_no_disk(state: &State) -> bool {
+    state.log.is_failing()
+        && matches!(obstacle_to_writes(state, PartitionSet::ALL), Some(Obstacle::Unsaved(_)))
 }
 
 /// Answers [`Ask::Earlier`](crate::state::transaction::Ask::Earlier).
@@ -292,7 +309,7 @@ impl<'n> Response<'n> {
             announcing.tell(state, id, partition);
         }
         // Results that do not fit are not stored. A coordinator that misses the answer then reports an unknown outcome.
-        let fits = bytes <= crate::memory::SMALL_BYTES || state.has_room_for_record(bytes, 0);
+        let fits = bytes < shoal_protocol::resp::Output::SHARE_MIN || state.has_room_for_record(bytes, 0);
         let results = if fits { record.results.clone() } else { Vec::new() };
         let kept = Record { results, changes: record.changes.clone(), ..*record };
         let decision = Decision { partitions, record: Some(kept), since_ns };

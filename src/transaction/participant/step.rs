@@ -29,6 +29,9 @@ const MEMORY_PATIENCE_NS: u64 = 5_000_000_000;
 /// After a longer wait for its first locks, a transaction's time is too early: it would shorten the TTLs that it sets.
 const MAX_TIMELY_WAIT_NS: u64 = 50_000_000;
 
+/// The result of a deferred command is in its answer, and in its record here, in the log and at a replica.
+const RESULT_COPIES: usize = 4;
+
 /// The keys of a step with so many pieces of work are prefetched.
 const MIN_PREFETCHED: usize = 3;
 
@@ -116,7 +119,7 @@ fn may_defer(state: &State, id: TransactionId, held: &Held, deferred: &Deferred)
             });
         }
     }
-    state.fits_for_a_crowd(id.node, bytes)
+    state.fits_for_a_crowd(id.node, bytes * RESULT_COPIES)
 }
 
 /// Whether an ordered transaction could take what the one before it pushes for a blocked client. It then has to run under locks.

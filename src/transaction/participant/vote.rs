@@ -146,6 +146,7 @@ impl Response<'_> {
         claim.since_ns = self.state().cluster.now_ns();
         claim.age = u64::MAX;
         claim.is_slow = false;
+        claim.is_divisible = !self.syncs;
         partition.write_claim(step.id);
         self.replicate((number, partition), Haste::NowUnawaited, |_| {});
     }

@@ -69,7 +69,7 @@ fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {
     for work in &step.work {
         match work {
             Work::Call(call) | Work::Defer(_, call) => {
-                let Ok(row) = table::find(call.args.as_args()) else { continue };
+                let Ok(row) = table::find_sent(call.args.as_args()) else { continue };
                 visit_keys(call.db, row.command, call.args.as_args(), &mut add);
             }
             Work::Copy { wanted, dbs, .. } => {

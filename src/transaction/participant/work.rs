@@ -173,7 +173,7 @@ impl Runner {
         let state = &*worker.state;
         let stats = worker.stats();
         let args = call.args.as_args();
-        let row = table::find(args).map_err(|_| Answer::Refused)?;
+        let row = table::find_sent(args).map_err(|_| Answer::Refused)?;
         if call.db >= state.keyspace.max_databases() {
             return Err(Answer::Refused);
         }
@@ -350,7 +350,7 @@ impl Runner {
 fn locate_call(state: &State, call: &Call, locked: PartitionSet) -> Option<(PartitionSet, Routed)> {
     let keyspace = &state.keyspace;
     let args = call.args.as_args();
-    let command = table::find(args).ok()?.command;
+    let command = table::find_sent(args).ok()?.command;
     if call.db >= keyspace.max_databases() || is_keyless(command) {
         return None;
     }

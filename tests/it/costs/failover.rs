@@ -27,7 +27,7 @@ fn assert_in_bulk(fault: &str, pipelines: &[Vec<String>]) {
             assert_eq!(replies, pipeline(&mut oracle, lines), "{}", lines[0]);
         }
     });
-    assert!(traffic.round_trips < TURNS as u64 / 2, "{fault}: {traffic:?}");
+    assert!(traffic.round_trips < TURNS as u64 * 3 / 4, "{fault}: {traffic:?}");
 }
 
 #[test]

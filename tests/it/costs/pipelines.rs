@@ -1,11 +1,12 @@
-//! A pipeline takes a few round trips between nodes, and keeps the order that clients rely on.
+//! A pipeline takes a few round trips between nodes, and gets the replies of one node.
 
 use super::traffic;
-use crate::failures::once::{FOR_EVER, PRIMARY, Roles};
-use crate::harness::cluster::{Cluster, key_at, signal};
+use crate::commands::keyspace::info;
+use crate::harness::cluster::Cluster;
 use crate::harness::leases::LONGEST_LEASE;
-use crate::harness::{eventually, node};
+use crate::harness::node;
 use crate::scripting::scripts::pipeline;
+use shoal_testkit::Server;
 
 pub(super) const TURNS: usize = 250;
 
@@ -60,6 +61,8 @@ fn loops_over_many_keys_travel_in_bulk() {
         "SET page# text; DEL lock#",
         "DEL list#; RPUSH list# a b; EXPIRE list# 600",
         "DEL hash#; HSET hash# a b",
+        "SET ordered# 1; INCR a#; GET b#",
+        "GET a#; HGET hash# a; MGET b# c#",
     ] {
         let lines = turns(shape);
         assert_in_bulk(&cluster, shape, || {
@@ -77,12 +80,6 @@ fn loops_over_many_keys_travel_in_bulk() {
             assert_eq!(client.line(&lines).expect("replies"), oracle.line(&lines).expect("replies"));
         });
     }
-    let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
-    pipeline(&mut client, ["CONFIG SET pipeline-order all"]);
-    let lines = turns("SET ordered# 1; INCR a#; GET b#");
-    assert_in_bulk(&cluster, "all in order", || {
-        assert_eq!(pipeline(&mut client, &lines), pipeline(&mut oracle, &lines))
-    });
 }
 
 /// WordPress's cache flushes a group like this.
@@ -117,7 +114,12 @@ fn one_call_with_a_cursor_crosses_a_small_database_in_a_transaction() {
 }
 
 #[test]
-fn waves_change_no_reply() {
+fn random_pipelines_get_the_replies_of_one_node() {
+    assert_replies_of_one_node(&Cluster::start(3).nodes);
+}
+
+/// Sends random pipelines to these `nodes` of an empty cluster.
+pub fn assert_replies_of_one_node(nodes: &[Server]) {
     const STEPS: &[&str] = &[
         "INCR n#",
         "GET n#",
@@ -144,50 +146,69 @@ fn waves_change_no_reply() {
         "SELECT 1; INCR n#; SELECT 0",
         "WATCH list#; MULTI; INCR n#; EXEC",
     ];
-    let (cluster, lone, mut random) = (Cluster::start(3), node(&[]), fastrand::Rng::with_seed(1));
-    let runs = [12, 14, 19, 21, STEPS.len()].map(|kinds| (kinds, "keys"));
-    for (node, (kinds, order)) in
-        cluster.nodes.iter().cycle().zip(runs.into_iter().chain([(STEPS.len(), "all")]))
-    {
-        pipeline(&mut node.connect(), [format!("CONFIG SET pipeline-order {order}")]);
+    let (lone, mut random) = (node(&[]), fastrand::Rng::with_seed(1));
+    for (node, kinds) in nodes.iter().cycle().zip([12, 14, 19, 21, STEPS.len(), STEPS.len()]) {
         let steps = Vec::from_iter((0..800).map(|_| STEPS[random.usize(..kinds)])).join("; ");
         let steps = String::from_iter(steps.chars().map(|it| if it == '#' { random.digit(10) } else { it }));
-        let [got, expected] = [node, &lone].map(|node| pipeline(&mut node.connect(), steps.split("; ")));
+        let reads =
+            (0..10).map(|n| format!("GET n{n}; ZRANGE set{n} 0 -1 WITHSCORES; LLEN n{n}; MGET n{n} none"));
+        let reads = Vec::from_iter(reads).join("; ");
+        let [got, expected] = [node, &lone].map(|node| {
+            let mut client = node.connect();
+            let replies = pipeline(&mut client, steps.split("; "));
+            client.line("HELLO 3").expect("a reply");
+            [replies, pipeline(&mut client, reads.split("; "))]
+        });
         assert_eq!(got, expected);
     }
 }
 
-/// The body of each job is held up on its way, and is stored only after a failover.
 #[test]
-fn a_push_waits_for_its_job_through_a_failover() {
-    let roles = Roles::of(shoal::internals::state::keyspace::partition::slot(b"a"), &[]);
-    let [primary, replica, other] = roles.nodes();
-    roles.trap(PRIMARY, "withheld", FOR_EVER);
-    let shapes = [
-        "SET {a}# withheld; LPUSH # job; LTRIM # 0 9",
-        "HSET {a}# body withheld; MULTI; RPUSH # job; EXPIRE # 600; EXEC",
-        "ZADD {a}# 1 withheld; EXPIRE {a}# 600; LPUSH # job",
-        "RPUSH {a}# withheld; ZADD # 1 job",
-        "LPUSH {a}log withheld; SET {a}# body; LPUSH # job",
+fn random_pipelines_of_memcached_get_the_replies_and_counts_of_one_node() {
+    let cluster = Cluster::start(3);
+    assert_items_of_one_node(&cluster.nodes[0]);
+    assert!(info(&mut cluster.nodes[0].connect(), "shoal_requests_combined") > 1000);
+}
+
+/// Sends random pipelines of memcached to a `member` of an empty cluster, which has had no such requests.
+pub fn assert_items_of_one_node(member: &Server) {
+    const STEPS: &[&str] = &[
+        "set n# # 0 1; #",
+        "set n# 0 0 2 noreply; ##",
+        "add n# 1 600 1; #",
+        "replace n# 2 0 1; #",
+        "append n# 0 0 1; #",
+        "prepend n# 0 0 1 noreply; #",
+        "set n# 0 0 1; x",
+        "incr n# #",
+        "decr n# #",
+        "delete n#",
+        "touch n# -1",
+        "get n#",
+        "get n# n# n# n#",
+        "gat 600 n# n# n#",
+        "mg n# v f k s q",
+        "mg n# v h",
+        "ms n# 1 T600 MA q; #",
+        "md n# I",
+        "ma n# N0 J7 v",
+        "version",
     ];
-    let (mut observer, mut producers) = (replica.connect(), Vec::new());
-    for (nth, shape) in shapes.into_iter().enumerate() {
-        let (queue, sent) =
-            (key_at(replica, &format!("queue{nth}-")), key_at(replica, &format!("sent{nth}-")));
-        let (mut producer, lines) =
-            (other.connect(), format!("{}; INCR {sent}; ", shape.replace('#', &queue)));
-        producer.send_raw(lines.replace("; ", "\r\n").as_bytes()).expect("sent");
-        eventually("the first wave has arrived", || {
-            pipeline(&mut observer, [format!("EXISTS {sent}")]) == [":1"]
-        });
-        let seen = [queue.clone(), format!("{{a}}{queue}")]
-            .map(|key| pipeline(&mut observer, [format!("EXISTS {key}")]));
-        assert!(seen[0] <= seen[1], "{shape}");
-        producers.push((producer, lines.matches("; ").count(), queue));
+    let (lone, mut random) = (node(&[]), fastrand::Rng::with_seed(1));
+    let mut clients = [member, &lone].map(|node| node.connect_memcached());
+    for count in [3, 10, 30, 600].repeat(5) {
+        let steps = Vec::from_iter((0..count).map(|_| STEPS[random.usize(..STEPS.len())])).join("; ");
+        let steps = String::from_iter(steps.chars().map(|it| if it == '#' { random.digit(10) } else { it }));
+        let [got, expected] =
+            clients.each_mut().map(|client| client.line(&steps.replace("; ", "\r\n")).expect("replies"));
+        assert_eq!(got, expected, "{steps}");
     }
-    signal(primary, "KILL");
-    for (mut producer, count, queue) in producers {
-        assert!((0..count).all(|_| !producer.recv().expect("a reply").is_error()), "{queue}");
-        assert_eq!(pipeline(&mut producer, [format!("EXISTS {queue} {{a}}{queue}")]), [":2"]);
-    }
+    let [got, expected] = clients.each_mut().map(|client| {
+        let stats = client.line("stats").expect("a reply");
+        let is_count =
+            |line: &&str| ["STAT cmd_", "_hits ", "_misses "].iter().any(|word| line.contains(word));
+        Vec::from_iter(stats.lines().filter(is_count).map(String::from))
+    });
+    assert!(got.len() > 10);
+    assert_eq!(got, expected);
 }

@@ -86,6 +86,24 @@ fn a_removal_that_found_nothing_does_not_remove_what_came_after_it() {
     assert_eq!((&stored, reply_to(&mut client, "EXISTS {a}key {a}item")), (b"STORED\r\n", Value::Int(2)));
 }
 
+#[test]
+fn a_get_of_several_items_is_whole_and_does_not_see_the_write_that_follows_it() {
+    let roles = Roles::of_tag();
+    let [primary, _, other] = roles.nodes();
+    let (mut memcached, mut observer) = (raw(other.memcached_addr()), primary.connect());
+    reply_to(&mut observer, "SET {a}1 withheld");
+    roles.trap(PRIMARY, "withheld", FOR_EVER);
+    memcached
+        .write_all(b"set {a}sent 0 0 1 noreply\r\nx\r\nget {a}1 {a}2\r\nset {a}1 0 0 3\r\nnew\r\n")
+        .expect("sent");
+    eventually("it has arrived", || reply_to(&mut observer, "EXISTS {a}sent") == Value::Int(1));
+    signal(primary, "KILL");
+    let expected = "VALUE {a}1 0 8\r\nwithheld\r\nEND\r\nSTORED\r\n";
+    let mut replies = vec![0; expected.len()];
+    memcached.read_exact(&mut replies).expect("two replies");
+    assert_eq!(String::from_utf8_lossy(&replies), expected);
+}
+
 /// No record can hold these answers, but their clients must not get UNKNOWN.
 #[test]
 fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
@@ -98,7 +116,12 @@ fn wide_and_long_reads_do_not_see_the_writes_that_follow_them() {
     send(&mut deep, &["INCR {a}deep", "GET {a}long", "SET {a}long new"]);
     eventually("it has arrived", || text(&reply_to(&mut observer, "GET {a}deep")) == "1");
     send(&mut wide, &["INCR {a}wide", &format!("MGET {{a}}short {beside}"), "SET {a}short new"]);
-    eventually("it has arrived", || text(&reply_to(&mut observer, "GET {a}wide")) == "1");
+    // These are one transaction, whose keys stay locked until its answer arrives.
+    eventually("it has arrived", || {
+        let mut reader = primary.connect();
+        send(&mut reader, &["GET {a}wide"]);
+        reader.recv_within(Duration::from_millis(300)).expect("open").is_none()
+    });
     signal(primary, "KILL");
     assert_eq!(replies(&mut wide, 3), [":1", "[\"old\" \"old\"]", "+OK"]);
     assert!(replies(&mut deep, 3) == [":1", &format!("\"{long}\""), "+OK"], "{}", roles.cluster.logs());
@@ -116,11 +139,11 @@ fn recorded_reads_keep_their_values_and_their_places() {
     roles.trap(PRIMARY, "withheld", FOR_EVER);
     send(&mut several, &["MGET {a}1 {a}2", "SET {a}1 new"]);
     eventually("both have run", || text(&reply_to(&mut observer, "GET {a}1")) == "new");
-    send(&mut tagged, &["GET {a}tagged", "TAG.DEL ANY tag"]);
-    eventually("both have run", || reply_to(&mut observer, "EXISTS {a}tagged") == Value::Int(0));
+    send(&mut tagged, &["INCR {a}sent", "GET {a}tagged", "TAG.DEL ANY tag"]);
+    eventually("it has arrived", || reply_to(&mut observer, "EXISTS {a}sent") == Value::Int(1));
     signal(primary, "KILL");
     assert_eq!(replies(&mut several, 2), ["[\"withheld\" \"2\"]", "+OK"]);
-    assert_eq!(replies(&mut tagged, 2)[0], "\"3\"");
+    assert_eq!(replies(&mut tagged, 3), [":1", "\"3\"", ":1"]);
 }
 
 /// The flush waits for a node whose answers are held up. Its client must not get UNKNOWN when that node dies.

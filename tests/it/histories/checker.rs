@@ -297,8 +297,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// `passages` are those of one queue, in the order of the history. Pushes are ordered by real time and within an
-    /// operation, but not by their pipeline.
+    /// `passages` are those of one queue, in the order of the history.
     fn check_first_come(&mut self, mut passages: Vec<Passage>) {
         for together in passages.chunk_by(|one, other| one.push == other.push) {
             for (nth, later) in together.iter().enumerate() {
@@ -306,6 +305,16 @@ impl<'a> Checker<'a> {
             }
         }
         let history = self.history;
+        for (nth, later) in passages.iter().enumerate() {
+            let follows = &history[later.push].follows;
+            let piped = passages[..nth]
+                .iter()
+                .rev()
+                .take_while(|earlier| follows.first().is_some_and(|first| earlier.push >= *first));
+            piped
+                .filter(|earlier| follows.contains(&earlier.push) && history[earlier.push].is_certain())
+                .for_each(|earlier| self.check_behind(*earlier, *later));
+        }
         let mut pushed: Vec<_> =
             passages.iter().copied().filter(|one| history[one.push].is_certain()).collect();
         pushed.sort_by_key(|one| history[one.push].answered_us);

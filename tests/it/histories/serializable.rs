@@ -319,6 +319,8 @@ impl Session<'_> {
         }
         while self.stage.runs(Role::Worker) && self.rng.u8(..100) > 0 {
             let requests = match self.rng.u8(..10) {
+                // A pipeline is a transaction, which waits for the replicas.
+                _ if self.mix == Mix::Stale => vec![self.request(0)],
                 0..3 => vec![self.request(0)],
                 3..6 if self.mix == Mix::Long => self.long_pipeline(),
                 3..6 => (0..self.rng.usize(2..7)).map(|place| self.request(place)).collect(),
@@ -475,23 +477,15 @@ impl Session<'_> {
             let (steps, follows, answered_us) = (request.steps, Vec::new(), stage.now_us());
             operations.push(Operation { note, steps, follows, sent_us, answered_us, outcome });
         }
-        let is_sharded = stage.workload.placement != Placement::Unsharded;
         let history = &mut stage.history().operations;
         let first = history.len();
         for (at, operation) in operations.iter().enumerate() {
-            // A sharded database keeps the order of a pipeline for each key.
-            let is_ordered = |earlier: &usize| !is_sharded || share_a_list(&operations[*earlier], operation);
-            let follows = (0..at).filter(is_ordered).map(|earlier| first + earlier).collect();
+            let follows = (first..first + at).collect();
             let note = format!("#{} {}", first + at, operation.note);
             history.push(Operation { note, follows, ..operation.clone() });
         }
         is_open.then_some(operations)
     }
-}
-
-fn share_a_list(one: &Operation, other: &Operation) -> bool {
-    let mut lists = one.steps.iter().filter_map(Step::list);
-    lists.any(|list| other.steps.iter().any(|step| step.list() == Some(list)))
 }
 
 mod long {

@@ -98,12 +98,11 @@ fn a_small_gateway_answers_long_pipelines() {
 
 /// These batches cannot send their first replies early.
 #[test]
-fn pipelines_with_tracking_events_or_waves_are_answered_whole() {
+fn pipelines_with_tracking_events_or_changes_are_answered_whole() {
     let cluster = with_pages([2000; 3]);
     let gateway = gateway_with(SMALL, &cluster);
     let addr = gateway.resp_addr();
     converse(addr, ("CLIENT TRACKING ON\r\nEXPIRE missing 1\r\n", "+OK\r\n:0\r\n"), get);
-    // A deletion waits for the earlier changes, and the reads behind it do not.
     converse(addr, SHORT, |nth| {
         let (request, reply) = get(nth);
         (format!("SET mark:{} x\r\nDEL missing\r\n{request}", nth % 7), format!("+OK\r\n:0\r\n{reply}"))

@@ -22,7 +22,7 @@ fn fill(client: &mut Client) {
     assert!((0..5000).any(is_refused));
 }
 
-/// Has many clients of a small node send these `requests`, the last of which ends its reply with a large value.
+/// Has many clients of a small node send these `requests`, the first of which ends its reply with a large value.
 fn pile_up(requests: &str) {
     // A read from the small node's own copy would not wait for the slow one.
     let directives = [LONGEST_LEASE, "--region-auto", "no", "--read-from", "primary"];
@@ -30,8 +30,7 @@ fn pile_up(requests: &str) {
     let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
     let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
     let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
-    let last_reply =
-        |mut reader: Client| requests.lines().try_fold(None, |_, _| reader.recv_within(LONG)).ok();
+    let first_reply = |mut reader: Client| reader.recv_within(LONG).ok();
     // Answers of the first size come in parts.
     for (bytes, count) in [(3_000_000, 120), (800_000, 450)] {
         patiently(&mut quick.connect(), &format!("DEL {large}"));
@@ -52,7 +51,7 @@ fn pile_up(requests: &str) {
         signal(slow, "CONT");
         let mut served = 0;
         // A full node may also close those with unread replies.
-        for reply in readers.into_iter().filter_map(last_reply) {
+        for reply in readers.into_iter().filter_map(first_reply) {
             let reply = reply.expect("a reply");
             if reply.is_error() {
                 assert_out_of_memory(&reply, &requests);
@@ -220,7 +219,7 @@ mod long {
 
     #[test]
     fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
-        pile_up("GET <late>\r\nSET <large> new NX GET");
+        pile_up("SET <large> new NX GET\r\nGET <late>");
     }
 
     #[test]

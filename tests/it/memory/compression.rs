@@ -169,7 +169,7 @@ fn a_script_that_is_taken_back_leaves_the_strings_as_they_were() {
     let mut client = cluster.nodes[0].connect();
     let value = |n: usize| "<td>".repeat(200 + 50 * n);
     pipeline(&mut client, (0..40).map(|n| format!("SET key{n} {}", value(n))));
-    assert_eq!(info(&mut client, "compressed_keys"), 40);
+    eventually("its copies have them too", || info(&mut client, "compressed_keys") == 40);
     // It declares only its first key, so it has changed that when it strays, and runs again.
     let script = "for n = 0, 39 do redis.call('APPEND', 'key' .. n, '!') end";
     assert!(!client.call(&["EVAL", script, "1", "key0"]).unwrap().is_error());

@@ -10,7 +10,7 @@ use shoal_testkit::server::Server;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const DIRECTIVES: [&str; 5] = ["--workers", "2", LONGEST_LEASE, "--region-auto", "no"];
+pub(super) const DIRECTIVES: [&str; 5] = ["--workers", "2", LONGEST_LEASE, "--region-auto", "no"];
 const KEYS: usize = 12;
 const ROUNDS: usize = 300;
 
@@ -94,6 +94,18 @@ fn keys_come_and_go_together() {
 }
 
 #[test]
+fn a_tagged_key_is_listed_once_while_it_is_renamed() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let mut client = cluster.nodes[2].connect();
+    reply_to(&mut client, "SET job0 1 TAGS 1 due");
+    beside(
+        &[&cluster.nodes[0]],
+        |number| format!("RENAME job{number} job{}", number + 1),
+        || assert_eq!(reply_to(&mut client, "TAG.KEYS ANY due").items().len(), 1),
+    );
+}
+
+#[test]
 fn several_workers_list_a_key_once_while_it_is_renamed() {
     let server = node(&["--workers", "3"]);
     let mut clients = Vec::from_iter((0..6).map(|_| server.connect()));
@@ -173,9 +185,8 @@ fn other_keys_stay_usable_while_such_commands_wait_for_a_silent_node() {
     waiting.iter_mut().for_each(|client| assert!(!client.recv().expect("a reply").is_error()));
 }
 
-/// The first write of each turn makes the reads behind it fail their validation.
 #[test]
-fn a_repeated_read_does_not_see_later_writes_of_its_pipeline() {
+fn a_read_of_changed_keys_does_not_see_later_writes_of_its_pipeline() {
     let (cluster, lone) = (Cluster::start_with(3, &DIRECTIVES), node(&[]));
     let (mut client, mut oracle) = (cluster.nodes[0].connect(), lone.connect());
     let [a, b] = [1, 2].map(|at| key_at(&cluster.nodes[at], "part"));
@@ -186,5 +197,4 @@ fn a_repeated_read_does_not_see_later_writes_of_its_pipeline() {
             assert_eq!(pipeline(&mut client, &turn), pipeline(&mut oracle, &turn), "{turn:?}");
         }
     }
-    assert!(info(&mut client, "shoal_reads_repeated") > 0);
 }

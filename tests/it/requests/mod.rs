@@ -8,5 +8,6 @@ mod large_values;
 mod many_workers;
 mod one_time;
 mod pipeline_order;
+mod pipeline_races;
 mod pipelines;
 mod transactions;

@@ -163,9 +163,9 @@ pub(super) const CLUSTER: Group = Group {
             "pipeline-order",
             Kind::Enum(&["keys", "all"]),
             "keys",
-            "Which writes wait for the earlier writes of their pipeline: those on the same key, and pushes, deletions \
-             and scripts (keys), or all, as in a single Redis.",
+            "Has no effect: the requests of a connection always take effect in the order sent.",
         )
+        .inert()
         .shared(),
         row(
             "sharded",

@@ -68,7 +68,7 @@ pub(super) const CACHES: Group = Group {
             "",
             "A database with a name and its own rules, one line for each: cache sessions db=1 maxmemory=2gb ttl=20m. \
              The settings are db, maxmemory, policy, ttl, sliding, ack, sharded, replicated, tombstone, stale, keys, \
-             read-from, pipeline-order, compression, port, memcached-port and state-server-port; see docs/caches.md.",
+             read-from, compression, port, memcached-port and state-server-port; see docs/caches.md.",
         )
         .shared(),
         row(

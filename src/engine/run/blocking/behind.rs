@@ -132,7 +132,7 @@ pub(crate) fn has_sleeper(partition: &Partition, db: usize, key: &[u8]) -> bool 
 /// Whether `call` could take or change what a blocked client should get from an earlier request.
 pub(crate) fn disturbs(state: &State, call: &Call, held: &Held<'_>) -> bool {
     let (db, args) = (call.db, call.args.as_args());
-    let Ok(Row { command, .. }) = table::find(args) else { return false };
+    let Ok(Row { command, .. }) = table::find_sent(args) else { return false };
     let in_key = |partition: &Partition, key: &[u8]| {
         let portion = portion(first_sleeper(partition, db, key)?, None);
         (!spares(state, partition, (db, key), command, args, portion)).then_some(())
@@ -198,7 +198,7 @@ fn spares(
 fn step_spares(state: &State, step: &Step, partition: &Partition, print: u64, portion: Portion) -> bool {
     let call_spares = |call: &Call| {
         let (db, args) = (call.db, call.args.as_args());
-        let Ok(Row { command, .. }) = table::find(args) else { return true };
+        let Ok(Row { command, .. }) = table::find_sent(args) else { return true };
         let mut does = true;
         spec::visit(command, args, &mut |at, _| {
             if let Some(key) = args.get(at).filter(|key| fingerprint(db, key) == print) {

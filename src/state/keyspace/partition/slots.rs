@@ -54,7 +54,7 @@ pub(crate) fn has_hash_tag(key: &[u8]) -> bool {
 
 /// The part of `key` that decides its slot.
 #[inline]
-pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
+fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = position_of_open(key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(len) if len > 0 => &key[open + 1..open + 1 + len],

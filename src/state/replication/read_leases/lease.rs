@@ -4,6 +4,7 @@
 
 use super::Grant;
 use super::reads::Reads;
+use crate::process::uptime_ns;
 use crate::state::caches::bit;
 use crate::state::replication::Replication;
 use crate::store::hasher::hash;
@@ -28,6 +29,8 @@ pub(crate) struct ReadLease {
     all_dirty_at: u64,
     /// The last entry that has changed a key, by the key's hash, whatever its database.
     dirty: HashMap<u32, u64>,
+    /// The [`uptime_ns`] at which a key has last become clean.
+    cleaned_ns: u64,
     /// Whether a read has needed the lease since the last renewal.
     pub(crate) is_used: Cell<bool>,
     /// The reads that have yet to be reported to the primary.
@@ -61,6 +64,11 @@ impl ReadLease {
         self.all_dirty_at > self.committed || (!self.dirty.is_empty() && self.dirty.contains_key(&key_hash))
     }
 
+    /// A time by which the last change of the key with this `hash` had taken effect; `None` if it is dirty.
+    pub(crate) fn clean_since_ns(&self, hash: u32) -> Option<u64> {
+        (!self.is_dirty(hash)).then_some(self.cleaned_ns)
+    }
+
     /// Whether a grant that arrives at `at_ns` must name the last committed entry. It must if keys are dirty, or if the
     /// lease has lapsed by then.
     pub(crate) fn needs_committed_entry(&self, at_ns: u64) -> bool {
@@ -72,6 +80,9 @@ impl ReadLease {
     pub(crate) fn renew(&mut self, grant: &Grant, committed: Option<u64>, asked_ns: u64, now_ns: u64) {
         match committed {
             Some(committed) => {
+                if self.needs_committed_entry(now_ns) {
+                    self.cleaned_ns = uptime_ns();
+                }
                 self.committed = committed;
                 self.dirty.retain(|_, sequence| *sequence > committed);
             }

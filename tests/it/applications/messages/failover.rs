@@ -90,17 +90,16 @@ fn a_pipeline_that_is_cut_short_announces_no_push_that_never_ran() {
     let job = key_at(victim, "job");
     let queue = key_at(other, "queue");
     let mut subscriber = after(other, &["SUBSCRIBE news"]);
-    let mut client = after(entry, &["SELECT 1", &format!("SET {job} 0")]);
+    // A connection's batches get longer with each short reply.
+    let reset = format!("SET {job} 0");
+    let mut client = after(entry, &[&["SELECT 1"], &[&*reset; 10][..]].concat());
 
     signal(victim, "STOP");
     // Without replicas, the read has no record and cannot run again after the write. So its outcome is unknown.
-    let lines = [
-        &format!("GET {job}"),
-        &format!("SET {job} 1"),
-        "PUBLISH news changed",
-        &format!("RPUSH {queue} {job}"),
-        "PUBLISH news queued",
-    ];
+    // So many reads are sent as they are, and not in a transaction with the rest.
+    let (read, write, push) = (format!("GET {job}"), format!("SET {job} 1"), format!("RPUSH {queue} {job}"));
+    let mut lines = vec![&*read; 40];
+    lines.extend([&write, "PUBLISH news changed", &push, "PUBLISH news queued"]);
     send(&mut client, &lines);
     assert!(client.closes());
     signal(victim, "KILL");

@@ -188,13 +188,12 @@ fn a_transaction_hears_only_what_it_publishes_while_subscribed(site: &Site) {
 fn a_client_over_its_output_limit_announces_no_write_that_was_never_sent() {
     let cluster = Cluster::start_with(2, &CALM);
     let entry = &cluster.nodes[0];
-    let large = key_at(entry, "large");
     let job = key_at(&cluster.nodes[1], "job");
     let mut subscriber = after(entry, &["SUBSCRIBE news"]);
-    let limit = "CONFIG SET client-output-buffer-limit 'normal 100kb 0 0'";
-    let mut client = after(entry, &[&format!("SETRANGE {large} 1000000 x"), limit]);
+    let limit = "CONFIG SET client-output-buffer-limit 'normal 20kb 0 0'";
+    let mut client = after(entry, &[&format!("CLIENT SETNAME {}", "x".repeat(40_000)), limit]);
 
-    send(&mut client, &[&format!("SET {job} 1"), "PUBLISH news set", &format!("GET {large}")]);
+    send(&mut client, &[&format!("SET {job} 1"), "PUBLISH news set", "CLIENT GETNAME"]);
     assert!(client.closes());
 
     let mut observer = after(entry, &["PUBLISH news end"]);

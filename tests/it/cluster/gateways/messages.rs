@@ -127,16 +127,18 @@ mod long {
             .for_each(|it| assert!(says(it, "SUBSCRIBE __keyevent@0__:set").ends_with(":1]")));
         let [slow, fast] = [0, 1].map(|node| key_at(&cluster.nodes[node], "key"));
         let mut writer = gateways[0].connect();
-        // The writes are to meet open links.
-        assert_eq!(says(&mut writer, &format!("MGET {slow} {fast}")), "[nil nil]");
+        // The writes are to meet open links, and to form one batch.
+        (0..10).for_each(|_| assert_eq!(says(&mut writer, &format!("MGET {slow} {fast}")), "[nil nil]"));
         assert_eq!(says(&mut cluster.nodes[0].connect(), "DEBUG PAUSE-WRITES 60000"), "+OK");
-        writer.send_raw(format!("SET {slow} 1\r\nSET {fast} 1\r\n").as_bytes()).expect("sent");
+        // So many writes of one partition are a stage, whose events are held until the last write is answered.
+        let sets = String::from_iter((1..=40).map(|number| format!("SET {fast} {number}\r\n")));
+        writer.send_raw(format!("{sets}SET {slow} 1\r\n").as_bytes()).expect("sent");
         let mut reader = cluster.nodes[1].connect();
-        cluster
-            .await_that("the later write has run", || says(&mut reader, &format!("EXISTS {fast}")) == ":1");
+        cluster.await_that("they have run", || says(&mut reader, &format!("GET {fast}")) == "\"40\"");
         signal(&gateways[0], "STOP");
         for subscriber in &mut subscribers {
-            assert_eq!(next(subscriber), format!("[\"message\" \"__keyevent@0__:set\" \"{fast}\"]"));
+            let event = format!("[\"message\" \"__keyevent@0__:set\" \"{fast}\"]");
+            (0..40).for_each(|_| assert_eq!(next(subscriber), event));
         }
     }
 }

@@ -22,10 +22,15 @@ struct Scene<'c> {
 }
 
 impl Scene<'_> {
-    /// Sends a pipeline to the primary on a new connection, and waits until its first key has reached the observer.
-    fn begin(&mut self, key: &str, then: &str) {
+    /// Sends a pipeline to the primary on a new connection.
+    fn send(&mut self, lines: &str) {
         let client = self.clients.push_mut(self.primary.connect());
-        client.send_raw(format!("SET {key} x\r\n{}\r\n", then.replace("; ", "\r\n")).as_bytes()).unwrap();
+        client.send_raw(format!("{lines}; ").replace("; ", "\r\n").as_bytes()).unwrap();
+    }
+
+    /// Sends a pipeline that stays in one partition, and waits until its first key has reached the observer.
+    fn begin(&mut self, key: &str, then: &str) {
+        self.send(&format!("SET {key} x; {then}"));
         eventually("it has run", || last_reply(&mut self.observer, &format!("EXISTS {key}")) == ":1");
     }
 
@@ -59,8 +64,15 @@ fn check(waits: impl Fn(&mut Scene) -> bool) {
 #[test]
 fn a_job_is_queued_only_when_its_data_can_be_read_everywhere() {
     check(|scene| {
-        scene.begin(&scene.first.clone(), &format!("LPUSH {} job", scene.second));
-        scene.is_second_unwritten()
+        scene.send(&format!("SET {} x; LPUSH {} job", scene.first, scene.second));
+        let mut reader = scene.primary.connect();
+        let mut ask = || {
+            reader.send(&["EXISTS", &scene.first]).unwrap();
+            reader.recv_within(Duration::from_millis(200)).unwrap()
+        };
+        // Once the pipeline has begun, its first key waits for the paused replica.
+        eventually("it has begun", || ask().is_none_or(|count| count.int() == Some(1)));
+        last_reply(&mut scene.observer, &format!("EXISTS {}", scene.second)) != ":1"
     });
 }
 
@@ -69,7 +81,9 @@ fn a_job_is_queued_only_when_its_data_can_be_read_everywhere() {
 fn a_transaction_that_has_read_a_write_keeps_its_keys_until_that_has_arrived() {
     check(|scene| {
         let (first, second) = (scene.first.clone(), scene.second.clone());
-        scene.begin(&first, &format!("MULTI; GET {first}; GET {second}; EXEC"));
+        scene.begin(&first, "");
+        scene.send(&format!("MULTI; GET {first}; GET {second}; EXEC"));
+        scene.begin(&format!("{{{first}}}later"), "");
         scene.begin(&format!("{{{second}}}before"), &format!("SET {second} x"));
         scene.is_second_unwritten()
     });

@@ -7,8 +7,9 @@
 
 use crate::engine::client::Requester;
 use crate::engine::keys::Purpose;
-use crate::engine::place::confined::is_confined;
-use crate::engine::place::distributed::runs_script;
+use crate::engine::memcache;
+use crate::engine::place::distributed::{Distributed, runs_script};
+use crate::engine::place::forwarded::Part;
 use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::{self, spec};
 use crate::state::caches::bit;
@@ -18,7 +19,7 @@ use hashbrown::HashMap;
 use shoal_protocol::resp::Args;
 
 /// The keys of the requests so far.
-pub(crate) struct Overlaps<'s> {
+pub(super) struct Overlaps<'s> {
     state: &'s State,
     db: usize,
     is_tracking: bool,
@@ -36,24 +37,43 @@ struct Used {
 }
 
 impl<'s> Overlaps<'s> {
-    pub(crate) fn new(state: &'s State, caller: &Requester) -> Overlaps<'s> {
+    pub(super) fn new(state: &'s State, caller: &Requester) -> Overlaps<'s> {
         let rules = state.caches.rules(caller.db);
         let has_rules =
             state.caches_with_rules() & bit(caller.db) != 0 && (rules.ttl_ms > 0 || rules.tombstone_ms > 0);
         Overlaps { state, db: caller.db, is_tracking: caller.caches, has_rules, earlier: HashMap::new() }
     }
 
+    /// Whether requests may differ at all. If so, scripts have to keep to the keys that they declare.
+    pub(super) fn matter(&self) -> bool {
+        self.is_tracking || self.has_rules
+    }
+
+    /// [`Overlaps::add`] for a request of memcached with these `parts`.
+    pub(super) fn add_items(&mut self, parts: &[Part]) -> bool {
+        let mut is_new = true;
+        for part in parts.iter().filter(|_| self.has_rules) {
+            memcache::each_key(self.state, &part.requests[0].as_args()[0], |key| {
+                is_new &= self.earlier.insert(fingerprint(self.db, key), Used::default()).is_none();
+            });
+        }
+        is_new
+    }
+
     /// Adds the next request, which has these `commands`. Returns false if it must not be combined with the earlier
     /// ones.
-    pub(crate) fn add<'a>(&mut self, commands: impl Iterator<Item = Args<'a>>) -> bool {
-        if !self.is_tracking && !self.has_rules {
+    pub(super) fn add<'a>(&mut self, commands: impl Iterator<Item = Args<'a>>) -> bool {
+        if !self.matter() {
             return true;
         }
         let mut uses = Vec::new();
         for args in commands {
-            let Ok(command) = table::find(args).map(|row| row.command) else { return false };
+            let Ok(row) = table::find(args) else { return false };
+            let command = row.command;
             // A tracking client's scripts get no mirror, and would take too many round trips.
-            if runs_script(command) && (self.is_tracking || !is_confined(self.state, command, args)) {
+            if Distributed::called(row, args)
+                .is_some_and(|it| self.is_tracking || self.state.scripts.has_strayed(it))
+            {
                 return false;
             }
             // A value whose expiry has passed deletes its key.
