@@ -83,7 +83,7 @@ ROWS = [
     Row("GET", get, FOUND_BYTES),
     Row("GET x16", get, FOUND_BYTES, depth=16, rounds=40),
     Row("SET", put, 5),
-    Row("SET x16", put, 5, depth=16, rounds=40),
+    Row("SET x16", put, 5, depth=16, rounds=10, is_transaction=True),
     Row("MGET of 20", lambda: resp("MGET", *draw.sample(KEYS, 20)), 5 + 20 * FOUND_BYTES, rounds=60),
     Row(
         "a script on one key",
@@ -91,7 +91,7 @@ ROWS = [
         4,
         rounds=100,
     ),
-    Row("ten SETs in a pipeline", lambda: put_each(10), 50, rounds=20),
+    Row("ten SETs in a pipeline", lambda: put_each(10), 50, rounds=20, is_transaction=True),
     Row("MSET of ten keys", lambda: put_several(10), 5, rounds=20, is_transaction=True),
     Row(
         "MULTI of ten SETs",

@@ -305,12 +305,15 @@ def on_two_nodes(shoal):
         for key in key_names():
             slot = binascii.crc_hqx(key.encode(), 0) % 16384
             (here if any(slot in slots for slots in own) else there).append(key)
+        node.client.play([put(key) for key in here[:KEYS] + there[:KEYS]], 16, checks=True)
+        # Writes to several partitions are a transaction, whose count depends on time: see cluster_counts.py.
+        tagged_here, tagged_there = ([f"{{{keys[0]}}}{n}" for n in range(KEYS)] for keys in (here, there))
         for name, asked, exchange, keys in [
-            ("SET x16 at its primary", node, put, here),
-            ("SET x16 at its replica", other, put, there),
+            ("SET x16 with one tag at its primary", node, put, tagged_here),
+            ("SET x16 with one tag at its replica", other, put, tagged_there),
             ("GET x16 forwarded to another node", node, get, there),
             ("GET x16 forwarded from another node", other, get, here),
-            ("SET x16 forwarded from another node", other, put, here),
+            ("SET x16 with one tag forwarded from another node", other, put, tagged_here),
         ]:
             yield name, node.count(asked.client, exchange, keys[:KEYS], 16)
 

@@ -496,7 +496,7 @@ fn forwarded(
     let is_whole = single.is_some_and(|row| table::is_whole(row.command));
     let first = partitions.iter().next().unwrap_or_default();
     part.target = if is_whole { Target::Node(state.cluster.me()) } else { Target::Partition(first) };
-    let only = Some(first).filter(|_| !is_whole && partitions.iter().count() == 1);
+    let only = (!is_whole && partitions.iter().count() == 1).then_some(first);
     part.is_recorded = !part.is_repeatable && only.is_some();
     // The primary takes these for parts of a split request, and so does not make them atomic.
     let mut keys = 0;
