@@ -522,8 +522,7 @@ impl Replication {
 
     /// Writes the entry that clears database `db`, before the partition is served.
     pub(crate) fn note_cleared(&mut self, partition: u8, db: usize) {
-        self.history.forget();
-        self.stability.note_all();
+        self.remember_unnamed();
         effect::write_clear(&mut self.effects, db);
         self.commit(partition);
     }

@@ -257,8 +257,13 @@ pub fn copies_are_alike(w: &World) {
 
 /// The sequence number and the keys of a partition on a node.
 pub fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<u8>, Vec<u8>>) {
+    let sequence = w.nodes[at].state.keyspace.enter(number).replication.as_ref().map(|own| own.sequence);
+    (sequence, keys_of(w, at, number, 0))
+}
+
+/// The keys and values of database `db` in a partition on a node.
+pub fn keys_of(w: &World, at: usize, number: u8, db: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let partition = w.nodes[at].state.keyspace.enter(number);
-    let sequence = partition.replication.as_ref().map(|own| own.sequence);
     let value = |value: ValueRef| match value {
         ValueRef::Inline(text) => text.to_vec(),
         ValueRef::Shared(text) => text.to_vec(),
@@ -270,7 +275,7 @@ pub fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<
             bytes
         }
     };
-    (sequence, partition.dbs[0].iter().map(|entry| (entry.key().to_vec(), value(entry.value()))).collect())
+    partition.dbs[db].iter().map(|entry| (entry.key().to_vec(), value(entry.value()))).collect()
 }
 
 /// Checks that the replies received by clients can be explained.

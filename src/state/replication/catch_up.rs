@@ -166,6 +166,19 @@ impl Replication {
         ));
     }
 
+    /// Records that the next entry changes keys that are not named, like [`Replication::remember`].
+    ///
+    /// A catch-up may have taken its keys from the history while that change was uncommitted. It has then sent nothing yet, and compares instead.
+    pub(crate) fn remember_unnamed(&mut self) {
+        self.history.forget();
+        self.stability.note_all();
+        for catch_up in self.replicas.iter_mut().filter_map(|replica| replica.catch_up.as_mut()) {
+            if let Some(&Sending { base: Base::Copy(last), has_begun: false, .. }) = catch_up.sending() {
+                catch_up.stage = Stage::Waiting(last);
+            }
+        }
+    }
+
     /// What to ask `node` next. The query stays the same until it is answered.
     pub(crate) fn query(&self, partition: u8, node: NodeId) -> Option<Query> {
         let replica = self.replicas.iter().find(|replica| replica.stream.node == node)?;

@@ -62,7 +62,7 @@ impl Replication {
         }
         if !effects.is_empty() {
             // A copy that was away all the while still has the keys from before.
-            self.history.forget();
+            self.remember_unnamed();
             self.log(Item::Part(partition, &effects));
         }
     }

@@ -4,6 +4,7 @@ use super::attached::{LINES, RARE_LINES, any_of, entries, remove_due};
 use super::large::{CHANGES, Pair, with_number};
 use super::*;
 use crate::state::replication::catch_up;
+use crate::state::transaction::{KeyLocks, TransactionId};
 use crate::state::unix_ms;
 
 impl Pair {
@@ -37,7 +38,9 @@ impl Pair {
     fn step(&mut self) -> Option<usize> {
         let mut partition = self.primary.keyspace.enter(self.number);
         partition.catch_up(2)?;
-        partition.continue_comparison(2);
+        if !partition.is_dirty() {
+            partition.continue_comparison(2);
+        }
         let bytes = if let Some(query) = partition.replication.as_ref()?.query(self.number, 2) {
             let answer = catch_up::answer(&self.replica, std::slice::from_ref(&query)).remove(0);
             let bytes = postcard::to_vec(&(&query, &answer)).unwrap().len();
@@ -207,4 +210,46 @@ fn a_comparison_that_overlooks_a_difference_starts_over() {
     pair.primary.keyspace.enter(pair.number).take_answer(2, &query, answer);
     while pair.step().is_some() {}
     pair.assert_equal("compared again");
+}
+
+/// The replica has the entry of the transaction's vote, so both histories reach back beyond the change, and name no key.
+#[test]
+fn a_change_of_whole_databases_that_commits_during_a_catch_up_reaches_the_replica() {
+    let changes: [fn(&mut Partition, &State); 2] = [
+        |partition, state| {
+            let table = partition.clear(0);
+            partition.uncommitted.as_mut().unwrap().save_table(&state.lazyfree, 0, table);
+        },
+        |partition, _| partition.swap(0, 1),
+    ];
+    for change in changes {
+        let mut pair = Pair::new();
+        pair.run("SET {t}a 1");
+        let mut pair = pair.synced();
+        pair.own(&pair.primary, |own| own.attach(Arc::clone(&pair.stream), 0));
+        let id = TransactionId { node: 3, number: 1 };
+        let mut partition = pair.primary.keyspace.enter(pair.number);
+        partition.ledger_mut().lock(id, 1, KeyLocks::default(), 0);
+        partition.resume(pair.number, id);
+        change(&mut partition, &pair.primary);
+        partition.set_effects_aside();
+        partition.suspend();
+        partition.effect(|out| effect::write_remove(out, 5, b"{t}missing"));
+        partition.tell_copies(pair.number);
+        drop(partition);
+        pair.follow();
+
+        pair.resume(false);
+        pair.step();
+        let mut partition = pair.primary.keyspace.enter(pair.number);
+        assert!(partition.catch_up(2).unwrap().is_ready());
+        partition.resume(pair.number, id);
+        partition.ledger_mut().remove(id);
+        let effects = partition.keep_changes(&pair.primary);
+        partition.effect(|out| out.extend(effects));
+        partition.tell_copies(pair.number);
+        drop(partition);
+        while pair.step().is_some() {}
+        assert_eq!(entries(&pair.replica), entries(&pair.primary));
+    }
 }

@@ -389,10 +389,7 @@ impl Partition {
                 (_, Some((db, key))) => own.remember(db, key),
                 (Undo::Remains((db, key), _), _) => own.remember(*db, key),
                 (Undo::Table(_, saved), _) if saved.0.holds_nothing() => {}
-                _ => {
-                    own.history.forget();
-                    own.stability.note_all();
-                }
+                _ => own.remember_unnamed(),
             }
         }
         let others = uncommitted.expired.iter().chain(uncommitted.changed()).chain(&uncommitted.attached);
