@@ -5,12 +5,14 @@ mod under_load;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use shoal_testkit::server::{Place, free_port};
+use shoal_testkit::stalls::{disturbed, repeat_if_stalled};
 use shoal_testkit::{Server, TempDir, Value};
 
 use crate::commands::keyspace::info;
@@ -18,6 +20,9 @@ use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{BINARY, eventually, text};
 use crate::requests::contention::load::Load;
 use crate::scripting::scripts::pipeline;
+
+const PERSISTENT: &[&str] = &["--save", "1 1", "--appendonly", "yes"];
+const SPREAD: &[&str] = &["--region-auto", "no"];
 
 /// The ports and the directory of a node, which both releases use.
 struct Seat {
@@ -39,7 +44,7 @@ impl Seat {
     }
 
     fn start(&self, binary: &Path, seed: &Seat) -> Server {
-        self.start_with(binary, seed, &["--save", "1 1", "--appendonly", "yes"])
+        self.start_with(binary, seed, PERSISTENT)
     }
 
     /// Starts a node, and waits until it has loaded its files.
@@ -70,6 +75,15 @@ impl Seat {
     }
 }
 
+/// A settled cluster of these `binaries`, and its seats, which must outlive it.
+fn mixed(binaries: [&Path; 3], directives: &[&str]) -> ([Seat; 3], Cluster) {
+    let seats = [(); 3].map(|()| Seat::new());
+    let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], directives);
+    let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
+    cluster.settle(3);
+    (seats, cluster)
+}
+
 /// Stops the clients, also if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
@@ -96,12 +110,7 @@ fn previous() -> Option<PathBuf> {
 fn both_releases_share_warm_mode() {
     let Some(previous) = previous() else { return };
     let Ok(upstream) = Server::redis(&[]) else { return shoal_testkit::missing("redis-server") };
-    let seats = [(); 3].map(|()| Seat::new());
-    let binaries = [&previous, Path::new(BINARY), &previous];
-    let cluster = Cluster {
-        nodes: seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect(),
-    };
-    cluster.settle(3);
+    let (_seats, cluster) = mixed([&previous, Path::new(BINARY), &previous], PERSISTENT);
     let says = |server: &Server, line: &str| server.connect().line(line).expect("a reply").to_string();
     let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
     // The cluster keeps the default of its founder, so that all nodes treat writes alike.
@@ -326,11 +335,7 @@ fn both_releases_find_all_keys_when_the_sharding_changes() {
 #[test]
 fn both_releases_agree_on_the_eviction_policy() {
     let Some(previous) = previous() else { return };
-    let seats = [(); 3].map(|()| Seat::new());
-    let binaries = [Path::new(BINARY), Path::new(BINARY), &previous];
-    let nodes = seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect();
-    let cluster = Cluster { nodes };
-    cluster.settle(3);
+    let (_seats, cluster) = mixed([Path::new(BINARY), Path::new(BINARY), &previous], PERSISTENT);
     for (at, policy) in
         [(0, "allkeys-adaptive"), (2, "volatile-lrm"), (1, "volatile-lru"), (2, "allkeys-lrm")]
     {
@@ -493,12 +498,7 @@ fn clients_wait_for_keys_of_the_other_release() {
 #[test]
 fn an_older_replica_follows_the_rules_of_a_cache() {
     let Some(previous) = previous() else { return };
-    let seats = [(); 3].map(|()| Seat::new());
-    let binaries = [&previous, Path::new(BINARY), &previous];
-    let cluster = Cluster {
-        nodes: seats.iter().zip(binaries).map(|(seat, binary)| seat.start(binary, &seats[0])).collect(),
-    };
-    cluster.settle(3);
+    let (_seats, cluster) = mixed([&previous, Path::new(BINARY), &previous], PERSISTENT);
     let ([mut old, mut new], key) =
         ([0, 1].map(|at| cluster.nodes[at].connect()), key_at(&cluster.nodes[1], "limit"));
     for line in ["CACHE SET c db=0 ttl=14d".into(), format!("INCR {key}"), format!("EXPIRE {key} 600 NX")] {
@@ -520,22 +520,22 @@ fn an_older_replica_follows_the_rules_of_a_cache() {
 #[test]
 fn messages_counts_and_invalidations_pass_between_releases() {
     let Some(previous) = previous() else { return };
-    let seats = [(); 3].map(|()| Seat::new());
-    let binaries = [&previous, Path::new(BINARY), Path::new(BINARY)];
-    let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], &["--region-auto", "no"]);
-    let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
-    cluster.settle(3);
-    crate::applications::messages::mixed::check(&cluster);
+    repeat_if_stalled(|| {
+        let (_seats, cluster) = mixed([&previous, Path::new(BINARY), Path::new(BINARY)], SPREAD);
+        let outcome =
+            catch_unwind(AssertUnwindSafe(|| crate::applications::messages::mixed::check(&cluster)));
+        // A node that the machine stalls hands over its partitions, which invalidates all keys.
+        if outcome.is_err() && cluster.logs().contains("probation") {
+            disturbed(cluster.logs());
+        }
+        outcome.unwrap_or_else(|failure| resume_unwind(failure));
+    });
 }
 
 #[test]
 fn pipelines_get_the_replies_of_one_node_beside_the_previous_release() {
     let Some(previous) = previous() else { return };
-    let seats = [(); 3].map(|()| Seat::new());
-    let binaries = [&previous, Path::new(BINARY), Path::new(BINARY)];
-    let start = |(seat, binary): (&Seat, &Path)| seat.start_with(binary, &seats[0], &["--region-auto", "no"]);
-    let cluster = Cluster { nodes: seats.iter().zip(binaries).map(start).collect() };
-    cluster.settle(3);
+    let (_seats, cluster) = mixed([&previous, Path::new(BINARY), Path::new(BINARY)], SPREAD);
     crate::costs::pipelines::assert_items_of_one_node(&cluster.nodes[1]);
     assert_eq!(pipeline(&mut cluster.nodes[1].connect(), ["FLUSHALL"]), ["+OK"]);
     crate::costs::pipelines::assert_replies_of_one_node(&cluster.nodes[1..]);
