@@ -30,11 +30,16 @@ const IDLE_AFTER_NS: u64 = 1_000_000_000;
 /// for a busy worker of a node that does not report when it is busy.
 const LANE_TIMEOUT_FACTOR: u64 = 4;
 
+/// About how many turns of its worker a new stream takes to open a link, send a record and read the answer. On an overloaded
+/// primary these add up to seconds, which are not the replica's fault.
+const TURNS_PER_ACK: u64 = 16;
+
 /// How long the node of `stream` may take to acknowledge anything.
 fn ack_timeout_ns(state: &State, stream: &ReplicationStream) -> u64 {
     // All lanes count, because several may share the receiving worker that is busy with a large record.
     let bytes = stream.sum_over_lanes(|lane| lane.awaited_bytes() as u64);
-    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + bytes * ACK_TIMEOUT_NS_PER_BYTE
+    let own_ns = TURNS_PER_ACK * state.cluster.busy.lag_ns();
+    state.cluster.stretched_ns(ACK_TIMEOUT_NS) + bytes * ACK_TIMEOUT_NS_PER_BYTE + own_ns
 }
 
 impl Reconciler {

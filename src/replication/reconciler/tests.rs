@@ -288,6 +288,24 @@ fn a_busy_node_is_waited_for_until_it_seems_to_hang() {
     }
 }
 
+/// An overloaded primary needs many slow turns to send a record and to read its answer.
+#[test]
+fn a_replica_gets_more_time_while_its_primary_lags() {
+    for (beat_ms, expected_ms) in [(100, 1600), (300, 4800)] {
+        let mut fixture = Fixture::new();
+        fixture.begin_copy(3);
+        let (streams, _) = fixture.look();
+        fixture.state.cluster.beat(0, fixture.now_ns);
+        let broken_after_ms = (1..100).map(|nth| nth * beat_ms).find(|_| {
+            fixture.now_ns += beat_ms * MS;
+            fixture.state.cluster.beat(0, fixture.now_ns);
+            fixture.look();
+            streams[0].is_broken()
+        });
+        assert_eq!(broken_after_ms, Some(expected_ms));
+    }
+}
+
 /// The new map may arrive before the answer that a replica is cut off. The replica's next copy must still be cut off or
 /// replaced, without a further change of the map.
 #[test]

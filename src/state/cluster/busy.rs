@@ -21,10 +21,18 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// For how long a node counts as busy afterwards, as it has a backlog to work off, in ns. It grows with the length of leases.
 const RECOVERY_NS: u64 = 1_500_000_000;
 
+/// The last beat of a worker.
+#[derive(Default)]
+struct Beat {
+    /// Its time; 0 before the first.
+    at_ns: AtomicU64,
+    /// By how much it was late, or a fading part of that for an earlier one.
+    lag_ns: AtomicU64,
+}
+
 #[derive(Default)]
 pub(crate) struct Busy {
-    /// The time of each worker's last beat; 0 before its first.
-    beats: Vec<CachePadded<AtomicU64>>,
+    beats: Vec<CachePadded<Beat>>,
     /// When each node was last known to be busy.
     seen_ns: Mutex<VecMap<NodeId, u64>>,
     /// How often input has waited for admission (`connection/admission.rs`), and how often its client had given up.
@@ -49,10 +57,15 @@ impl Busy {
             .iter()
             .rev()
             .take(workers)
-            .map(|beat| beat.load(Relaxed))
+            .map(|beat| beat.at_ns.load(Relaxed))
             .filter(|at_ns| *at_ns != 0)
             .min()?;
         Some(now_ns.saturating_sub(oldest_ns)).filter(|late_ns| *late_ns > LATE_NS)
+    }
+
+    /// About how long a task has lately waited for its turn on the slowest worker, in ns. A longer wait than [`LATE_NS`] makes the node busy instead.
+    pub(crate) fn lag_ns(&self) -> u64 {
+        self.beats.iter().map(|beat| beat.lag_ns.load(Relaxed)).max().unwrap_or(0)
     }
 
     /// Records that `node` is busy.
@@ -65,11 +78,14 @@ impl Cluster {
     /// Records that `worker` has got round to its timers.
     pub(crate) fn beat(&self, worker: usize, now_ns: u64) {
         let beat = &self.busy.beats[worker];
-        let before_ns = beat.load(Relaxed);
-        if before_ns != 0 && now_ns - before_ns > LATE_NS {
+        let before_ns = beat.at_ns.load(Relaxed);
+        let gap_ns = if before_ns == 0 { 0 } else { now_ns - before_ns };
+        if gap_ns > LATE_NS {
             self.busy.note(self.me(), now_ns);
         }
-        beat.store(now_ns, Relaxed);
+        let lag_ns = gap_ns.min(LATE_NS).saturating_sub(BEAT_INTERVAL.as_nanos() as u64);
+        beat.lag_ns.store(lag_ns.max(beat.lag_ns.load(Relaxed) / 8 * 7), Relaxed);
+        beat.at_ns.store(now_ns, Relaxed);
     }
 
     /// Whether `node` is busy, or has just been.
