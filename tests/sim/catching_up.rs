@@ -48,12 +48,11 @@ impl Counts {
 
 fn contents(w: &World, at: usize, number: u8) -> Contents {
     let checksum = w.nodes[at].state.keyspace.enter(number).checksum();
-    // The workloads use two databases.
     let named = |db| {
         let keys = checks::keys_of(w, at, number, db).into_iter();
         keys.map(move |(key, value)| ([format!("{db} ").as_bytes(), &key].concat(), value))
     };
-    (checksum, (0..2).flat_map(named).collect())
+    (checksum, (0..w.setting.databases()).flat_map(named).collect())
 }
 
 /// Carries out an `Action::Query` of node `at`.

@@ -90,8 +90,8 @@ fn member(node: &Node) -> Member {
 
 fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
     let (operated, memory, workload) = (setting.persistence.zip(dir), setting.memory, setting.workload);
-    let databases = if matches!(workload, Some(Workload::Pipelines | Workload::Bulk)) { "2" } else { "1" };
-    let mut directives = vec![("save", ""), ("appendfsync", "always"), ("databases", databases)];
+    let databases = setting.databases().to_string();
+    let mut directives = vec![("save", ""), ("appendfsync", "always"), ("databases", &databases)];
     if workload == Some(Workload::Messages) {
         directives.push(("notify-keyspace-events", "E$"));
     }

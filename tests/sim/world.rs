@@ -88,6 +88,10 @@ pub struct Setting {
 }
 
 impl Setting {
+    pub fn databases(&self) -> usize {
+        if matches!(self.workload, Some(Workload::Pipelines | Workload::Bulk)) { 2 } else { 1 }
+    }
+
     pub fn of(seed: u64) -> Setting {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
         let (nodes, copies) = (rng.usize(2..=5), rng.usize(2..=3));
