@@ -219,7 +219,8 @@ mod long {
 
     #[test]
     fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
-        pile_up("SET <large> new NX GET\r\nGET <late>");
+        // Requests for different databases share no transaction, whose lock would let only one answer come at a time.
+        pile_up("SET <large> new NX GET\r\nSELECT 1\r\nGET <late>");
     }
 
     #[test]
