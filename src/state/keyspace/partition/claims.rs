@@ -61,28 +61,30 @@ impl Partition {
 
     /// Whether its keys have changes that may be undone, or lack some that a client may have been told of.
     pub(crate) fn is_changing(&self) -> bool {
-        let is_behind = self.claims().iter().any(Claim::may_be_answered) || self.is_misfiled();
-        self.is_dirty() || (self.is_led() && is_behind)
+        self.is_in_use(Mode::Read)
     }
 
     /// Whether somebody who uses all its keys in this `mode` has to wait for a transaction or a script.
     /// With [`Mode::OrderedRead`], a read also waits for ordered transactions, which may have run in other partitions.
     pub(crate) fn is_in_use(&self, mode: Mode) -> bool {
-        self.is_changing()
-            || (mode == Mode::Write && self.is_reserved())
-            || (mode == Mode::OrderedRead && self.claims().iter().any(Claim::writes_in_turn))
+        self.user(mode).is_some()
+            || self.uncommitted.as_ref().is_some_and(|uncommitted| uncommitted.is_dirty())
+            || (self.is_misfiled() && (self.is_led() || mode == Mode::Write))
     }
 
-    /// A ticket if it [is in use](Partition::is_in_use).
-    pub(crate) fn await_free(&self, mode: Mode) -> Option<Ticket> {
-        let is_cause = |claim: &&Claim| {
+    /// A claim for which it [is in use](Partition::is_in_use).
+    fn user(&self, mode: Mode) -> Option<&Claim> {
+        self.claims().iter().find(|claim| {
             claim.is_dirty()
                 || (self.is_led() && claim.may_be_answered())
                 || (mode == Mode::Write && claim.holds())
                 || (mode == Mode::OrderedRead && claim.writes_in_turn())
-        };
-        let queue = || self.claims().iter().find(is_cause).map_or(&self.unsettled, |claim| &claim.waiting);
-        self.is_in_use(mode).then(|| queue().ticket())
+        })
+    }
+
+    /// A ticket if it [is in use](Partition::is_in_use).
+    pub(crate) fn await_free(&self, mode: Mode) -> Option<Ticket> {
+        self.is_in_use(mode).then(|| self.user(mode).map_or(&self.unsettled, |claim| &claim.waiting).ticket())
     }
 
     /// Keeps new transactions from changing it for a moment, for a task that comes by from time to time.
