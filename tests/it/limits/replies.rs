@@ -26,14 +26,14 @@ fn fill(client: &mut Client) {
 fn pile_up(requests: &str) {
     // A read from the small node's own copy would not wait for the slow one.
     let directives = [LONGEST_LEASE, "--region-auto", "no", "--read-from", "primary"];
-    let cluster = capped_cluster(&[300, 2000, 2000], &directives);
-    let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
-    let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
-    let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
     let first_reply = |mut reader: Client| reader.recv_within(LONG).ok();
     // Answers of the first size come in parts.
     for (bytes, count) in [(3_000_000, 120), (800_000, 450)] {
-        patiently(&mut quick.connect(), &format!("DEL {large}"));
+        // The slow node may lose its partitions in a round, so each has a cluster of its own.
+        let cluster = capped_cluster(&[300, 2000, 2000], &directives);
+        let [small, quick, slow] = [0, 1, 2].map(|at| &cluster.nodes[at]);
+        let (large, late) = (key_at(quick, "large"), key_at(slow, "late"));
+        let requests = requests.replace("<late>", &late).replace("<large>", &large) + "\r\n";
         assert!(!patiently(&mut quick.connect(), &format!("SETRANGE {large} {bytes} x")).is_error());
         let mut readers = Vec::from_iter((0..count).map(|_| small.connect()));
         let last = [(); 4].map(|()| small.connect());
@@ -220,7 +220,7 @@ mod long {
     #[test]
     fn answers_to_writes_that_wait_for_a_slow_node_end_no_node() {
         // Requests for different databases share no transaction, whose lock would let only one answer come at a time.
-        pile_up("SET <large> new NX GET\r\nSELECT 1\r\nGET <late>");
+        pile_up("SET <large> new NX GET\r\nSELECT 1\r\nINCR <late>");
     }
 
     #[test]
