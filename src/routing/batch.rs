@@ -11,8 +11,8 @@ use super::pending::resend::Resender;
 use super::pending::validation;
 use super::run::Numbers;
 use super::{
-    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, multiget,
-    own_script, size, stages, without_report,
+    Asked, Asks, PendingRequest, account, ask_all, closes_unknown, combined, count_error, own_script, size,
+    stages, without_report,
 };
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::command::script;
@@ -223,7 +223,7 @@ impl<'a> Batch<'a> {
             }
             let len = stages::first_len(requests, self.client.pipeline.has_long_answers);
             let stage = requests.split_off_mut(..len).expect("they are among the requests");
-            let is_transaction = stage[0].distributed.is_some() || stage[0].is_bulk_read();
+            let is_transaction = stages::needs_transaction(&stage[0]);
             if stage[0].is_bulk_read() {
                 self.answer_under_locks(&stage[0], place).await;
             } else if stage[0].grouping.partition.is_none() && stages::is_wide_change(&stage[0]) {
@@ -371,25 +371,6 @@ impl<'a> Batch<'a> {
             self.note_answer(request, place, answer.into());
         }
         true
-    }
-
-    /// Answers the `gat` of several keys at `place` without a transaction. Its keys take their turns in order, as in memcached.
-    async fn answer_key_by_key(&mut self, request: &Forwarded, place: usize) {
-        let mut awaiting = AnswerWait::begin(self.client, None);
-        let (mut parts, mut answers) = (combined::by_key(request), Vec::new());
-        for part in &mut parts {
-            part.is_recorded = true;
-            let (until, failure) = (*self.until, &mut awaiting.failure);
-            let mut pending = PendingRequest::new(self.worker, self.client, request, &[], until, failure);
-            answers.push(pending.resolve(part, None).await);
-            if awaiting.failure.is_some() {
-                break;
-            }
-            self.await_local_changes().await;
-            *self.until += std::mem::replace(&mut awaiting.began, Instant::now()).elapsed();
-        }
-        let answer = self.conclude(request, place, awaiting, multiget::merge(&parts, &answers));
-        self.note_answer(request, place, answer);
     }
 
     /// Answers the `requests` of one stage, from place `first` on. If they have been sent, `flight` has them.

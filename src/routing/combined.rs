@@ -20,8 +20,6 @@ use shoal_protocol::resp::{Args, OwnedArgs};
 use std::ops::Range;
 use std::rc::Rc;
 
-/// Stages are combined if they would take so many round trips: with changes, with reads alone, and with scripts.
-const MIN_ROUND_TRIPS: [usize; 3] = [2, 3, 4];
 /// A longer stage is cheaper by itself.
 const MAX_STAGE_LEN: usize = 32;
 /// Maximum number of commands in a combined transaction.
@@ -77,13 +75,11 @@ pub(super) fn count(state: &State, client: &Client, requests: &[Forwarded], plac
         if is_full || stage.len() > MAX_STAGE_LEN || !stage.iter().all(joins) {
             break;
         }
-        let is_transaction =
-            stage[0].distributed.is_some() || stage[0].is_bulk_read() || stages::is_wide_change(&stage[0]);
-        seen.round_trips += 1 + usize::from(is_transaction);
+        seen.round_trips += 1 + usize::from(stages::needs_transaction(&stage[0]));
         taken = seen;
     }
-    let least = MIN_ROUND_TRIPS[if taken.has_script { 2 } else { usize::from(!taken.has_change) }];
-    let is_worthwhile = taken.round_trips >= least && (taken.requests > 1 || stages::is_wide_change(first));
+    let is_worthwhile =
+        taken.round_trips >= taken.min_round_trips() && (taken.requests > 1 || stages::is_wide_change(first));
     is_worthwhile.then_some(taken.requests)
 }
 
@@ -103,6 +99,15 @@ struct Size {
 }
 
 impl Size {
+    /// The requests are combined if their stages would take at least so many round trips.
+    fn min_round_trips(&self) -> usize {
+        match self {
+            Size { has_script: true, .. } => 4,
+            Size { has_change: true, .. } => 2,
+            _ => 3,
+        }
+    }
+
     /// Adds the next `request`; false if it cannot be combined with the earlier ones.
     fn add(
         &mut self,
@@ -114,7 +119,7 @@ impl Size {
         self.requests += 1;
         self.has_change |= !request.grouping.is_read;
         let mut fits = true;
-        if is_memcached(request) {
+        if request.is_memcached() {
             for part in &request.parts {
                 self.commands += part.places.len().max(1);
                 self.bytes += part.requests[0].as_args().extent();
@@ -144,16 +149,12 @@ impl Size {
     }
 }
 
-fn is_memcached(request: &Forwarded) -> bool {
-    request.parts.first().is_some_and(|part| part.form == Form::Memcached)
-}
-
 /// Whether `request` may run with the settings of the `first`, and without its own way of being sent.
 fn is_like(state: &State, first: &Forwarded, request: &Forwarded) -> bool {
     let is_on_keys = |part: &Part| matches!(part.target, Target::Partition(_)) && part.form.token().is_none();
     request.caller.is_like(&first.caller)
         && request.caller.tracker.is_some() == first.caller.tracker.is_some()
-        && (request.is_counted == first.is_counted || is_memcached(request))
+        && (request.is_counted == first.is_counted || request.is_memcached())
         && request.caller.watch.is_none()
         && request.merge != Merge::MoreItems
         && request.parts.iter().all(is_on_keys)
@@ -172,7 +173,7 @@ pub(super) async fn run(worker: &Rc<Worker>, client: &mut Client, requests: &[Fo
         add(state, &mut combined, request)?;
     }
     let mut coordinator = Coordinator::new(&network::of(worker), client, first.caller.clone());
-    coordinator.is_counted = first.is_counted && !is_memcached(first);
+    coordinator.is_counted = first.is_counted && !first.is_memcached();
     let outcomes = coordinator.run_combined(combined).await?;
     // A read of memcached may give its item a version, and takes a write lock for that.
     let may_repeat =
@@ -194,7 +195,7 @@ fn add(state: &State, combined: &mut Combined, request: &Forwarded) -> Option<()
             add_single(memcache::as_command(state, only)?);
         }
         (_, [only]) if only.places.is_empty() => add_single(with_row(only.requests[0].clone())?),
-        _ if is_memcached(request) => {
+        _ if request.is_memcached() => {
             for part in by_key(request) {
                 add_single(memcache::as_command(state, &part)?);
             }
@@ -215,7 +216,7 @@ impl Answers {
     /// The answer to the next `request`, whose report `client` gets; `None` if its outcome is unknown.
     pub(super) fn take(&mut self, client: &mut Client, request: &Forwarded) -> Option<Vec<u8>> {
         let mut next = || if let Outcome::Answered(reply) = self.0.next()? { Some(reply) } else { None };
-        if !is_memcached(request) {
+        if !request.is_memcached() {
             client.report.is_counted = true;
             return next();
         }

@@ -7,7 +7,7 @@ use super::{Asked, PendingRequest};
 use crate::cluster::link::{CallError, LinkError, Veto};
 use crate::engine::client::{Client, Ending};
 use crate::engine::error::REPLY_TOO_LARGE;
-use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
+use crate::engine::place::forwarded::{Forwarded, Part, Target};
 use crate::engine::place::pops;
 use crate::engine::table::parts::{part_changes, part_only_reads};
 use crate::engine::table::{self, command::Merge};
@@ -27,12 +27,8 @@ const MAX_SHORT_BYTES: usize = 4096;
 
 /// The reply in place of one that is too large.
 pub(super) fn too_large(request: &Forwarded) -> Vec<u8> {
-    let start = if is_memcached(request) { MEMCACHED_ERROR } else { b"-" };
+    let start = if request.is_memcached() { MEMCACHED_ERROR } else { b"-" };
     [start, REPLY_TOO_LARGE.text(), b"\r\n"].concat()
-}
-
-fn is_memcached(request: &Forwarded) -> bool {
-    request.parts.first().is_some_and(|part| part.form == Form::Memcached)
 }
 
 /// Whether the reads among `requests` that are sent together could be repeated. They cannot if a change follows in a
@@ -205,7 +201,7 @@ pub(super) fn keep(
         return answer;
     }
     // An error has no place among the items of one reply, or in the binary protocol.
-    if is_memcached(request) && request.merge != Merge::Items {
+    if request.is_memcached() && request.merge != Merge::Items {
         client.ending = Ending::Now;
     }
     let error = too_large(request);

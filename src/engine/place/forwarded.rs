@@ -210,6 +210,10 @@ impl Forwarded {
         matches!(self.validation, Some(Validation::Atomic(_)))
     }
 
+    pub(crate) fn is_memcached(&self) -> bool {
+        self.parts.first().is_some_and(|part| part.form == Form::Memcached)
+    }
+
     /// Whether every partition that it may need has a node under `map`. A distributed request may need any partition.
     pub(crate) fn is_served(&self, map: &LocalMap) -> bool {
         map.is_all_served()

@@ -1,14 +1,15 @@
-//! Reads the keys of one request under locks, where a [validation](crate::routing::pending::validation) has failed or would not do.
+//! Answers a request on several keys that cannot be sent in parts at once: a read whose [validation](crate::routing::pending::validation) has
+//! failed or would not do, and memcached's `gat`.
 
 use super::{AnswerWait, Batch};
 use crate::engine::memcache;
 use crate::engine::place::forwarded::{Form, Forwarded, Part};
 use crate::engine::record::report::Detail;
-use crate::routing::{PendingRequest, ask_all, network};
+use crate::routing::{PendingRequest, ask_all, combined, multiget, network};
 use crate::state::State;
 use crate::state::transaction::{Mode, Use};
 use crate::transaction::coordinator::Coordinator;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// For how long a first read of memcached holds its locks. It may be waiting for a region's step or for memory, which may wait for these.
@@ -27,6 +28,25 @@ impl Batch<'_> {
             (awaiting, answer)
         };
         let answer = self.conclude(request, place, awaiting, answer);
+        self.note_answer(request, place, answer);
+    }
+
+    /// Answers the `gat` of several keys at `place` without a transaction. Its keys take their turns in order, as in memcached.
+    pub(super) async fn answer_key_by_key(&mut self, request: &Forwarded, place: usize) {
+        let mut awaiting = AnswerWait::begin(self.client, None);
+        let (mut parts, mut answers) = (combined::by_key(request), Vec::new());
+        for part in &mut parts {
+            part.is_recorded = true;
+            let (until, failure) = (*self.until, &mut awaiting.failure);
+            let mut pending = PendingRequest::new(self.worker, self.client, request, &[], until, failure);
+            answers.push(pending.resolve(part, None).await);
+            if awaiting.failure.is_some() {
+                break;
+            }
+            self.await_local_changes().await;
+            *self.until += std::mem::replace(&mut awaiting.began, Instant::now()).elapsed();
+        }
+        let answer = self.conclude(request, place, awaiting, multiget::merge(&parts, &answers));
         self.note_answer(request, place, answer);
     }
 
