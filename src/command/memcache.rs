@@ -56,7 +56,7 @@ pub(crate) const MEMCACHED_VERSION: &str = "1.6.45";
 /// Size of the output in bytes at which it is sent before processing continues.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
-/// The partition of a request's key, if a transaction holds it and has found memory for the request (`combined.rs`).
+/// The partitions of a request, if a transaction holds them and has found memory for the request (`combined.rs`).
 type Lent<'k, 's> = Option<&'k mut Keys<'s>>;
 
 /// The progress of a request that could not be completed yet.
@@ -273,6 +273,13 @@ fn run<'s>(
         Request::TooLarge { ref key, evict, noreply } => too_large(context, key, evict, noreply),
         Request::Dump { format, has_items } => dump::keys(context, format, has_items, progress),
         Request::Stats(words) => stats::stats(context, Form::Text, words, progress),
+        Request::FlushAll { delay, noreply } => {
+            let flow = admin::flush_all(context, lent, delay);
+            if flow == Flow::Next {
+                say(context.out, noreply, write::OK);
+            }
+            flow
+        }
         _ => {
             admin::run(context, request);
             Flow::Next

@@ -114,12 +114,17 @@ pub(crate) static FOREIGN: LazyLock<Row> = LazyLock::new(|| {
 });
 
 /// The rows that run requests of memcached in transactions. They are not in the table, and calls are not counted under their number.
-static ITEM_ROWS: LazyLock<[Row; 2]> =
+static ITEM_ROWS: LazyLock<[Row; 3]> =
     LazyLock::new(|| ITEM_COMMANDS.each_ref().map(|command| Row::new(command, FOREIGN.id, Vec::new())));
 
 /// The row for a request of memcached.
 pub(crate) fn of_item(only_reads: bool) -> &'static Row {
     &ITEM_ROWS[usize::from(!only_reads)]
+}
+
+/// The row for memcached's `flush_all`.
+pub(crate) fn of_flush() -> &'static Row {
+    &ITEM_ROWS[2]
 }
 
 /// [`find`] for a command that the coordinator of a transaction has sent.

@@ -1,5 +1,6 @@
 //! A forwarded request whose answer is awaited: gets the answers to its parts, and makes one reply or error of them.
 
+mod flush;
 pub(super) mod resend;
 mod retry;
 pub(super) mod split;
@@ -79,6 +80,12 @@ impl<'a> PendingRequest<'a> {
         let request = self.request;
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
+        }
+        if request.flush.is_some()
+            && request.parts.iter().any(|part| part.target.cover().is_some())
+            && let Some(reply) = Box::pin(self.flush()).await
+        {
+            return reply;
         }
         let mut answers = self.resolve_all(&request.parts, asked).await;
         if let Merge::Scan(_) = request.merge {

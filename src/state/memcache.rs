@@ -129,6 +129,11 @@ impl Memcache {
         };
     }
 
+    /// Whether any flush is due by the Unix time `until_ms`.
+    pub(crate) fn is_flush_due(&self, until_ms: i64) -> bool {
+        self.flushes.lock().values().any(|at_ms| *at_ms <= until_ms)
+    }
+
     /// Takes a database whose flush is due, with the time of that.
     pub(crate) fn due_flush(&self, now_ms: i64) -> Option<(usize, i64)> {
         self.flushes.lock().extract_if(.., |_, at_ms| *at_ms <= now_ms).next()
@@ -137,7 +142,7 @@ impl Memcache {
     /// Whether a delayed flush runs, or is due before a step of a region that begins now can be expected to end.
     pub(crate) fn is_flush_near(&self, now_ms: i64) -> bool {
         const NEAR_MS: i64 = 5000;
-        self.flushes.lock().values().any(|at_ms| *at_ms <= now_ms + NEAR_MS) || self.flushing.is_locked()
+        self.is_flush_due(now_ms + NEAR_MS) || self.flushing.is_locked()
     }
 }
 

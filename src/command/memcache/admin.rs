@@ -1,20 +1,20 @@
 //! Requests that concern the connection or the node: authentication, version, flush, limits.
 
 use super::item::expiry_ms;
-use super::{MEMCACHED_VERSION, say};
+use super::{Lent, MEMCACHED_VERSION, say};
 use crate::command::connection;
 use crate::command::server::debug;
 use crate::config::{Caller, id};
 use crate::engine::admit::{permission, users};
-use crate::engine::context::RequestContext;
+use crate::engine::context::{Flow, RequestContext};
 use crate::engine::keys::{Keys, Routed};
-use crate::engine::place::is_misrouted;
+use crate::engine::place::{await_transactions, is_misrouted};
 use crate::engine::settle;
-use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PARTITIONS;
 use crate::state::memcache::Count;
 use crate::state::memcache::tombstones::MAX_TOMBSTONES;
 use crate::state::memcache::watchers::Topics;
+use crate::state::transaction::Mode;
 use crate::state::{self, State};
 use crate::store::table::Keyed;
 use shoal_protocol::memcache::{Crawler, Fault, Request, Tokens, Verb, write};
@@ -78,10 +78,6 @@ pub(super) fn run(context: &mut RequestContext, request: &Request) {
         Request::MetaNoop => context.out.raw(write::MN),
         Request::Version => write::version(context.out, MEMCACHED_VERSION),
         Request::Quit => context.client.close(),
-        Request::FlushAll { delay, noreply } => {
-            flush_all(context, delay);
-            say(context.out, noreply, write::OK);
-        }
         Request::CacheMemlimit { megabytes, noreply } => {
             let line =
                 if limit_memory(context, megabytes) { write::OK } else { Fault::MemlimitRefused.line() };
@@ -178,28 +174,35 @@ pub(super) fn flush_ms(delay: i64, now_ms: i64) -> Option<i64> {
     expiry_ms(delay, now_ms).map(|at_ms| at_ms - 1000).filter(|at_ms| *at_ms > now_ms)
 }
 
-/// `flush_all [delay]`. In a cluster, each node deletes the items of its own partitions.
-pub(super) fn flush_all(context: &mut RequestContext, delay: i64) {
-    if context.client.peer().is_some_and(|peer| peer.cover.is_some())
-        && is_misrouted(context.state, context.client)
-    {
-        return context.client.refuse();
-    }
-    context.stats.memcache.add(Count::CmdFlush);
-    let (now_ms, db) = (context.clock.unix_ms, context.client.db);
-    let at_ms = flush_ms(delay, now_ms);
-    context.state.schedule_flush(db, at_ms);
-    if at_ms.is_none() {
-        let mut keys = Keys::new(context.state, context.stats, Held::new(), Routed::new(), db, now_ms);
-        if let Some(cover) = context.client.peer().and_then(|peer| peer.cover) {
-            keys.cover(cover, context.client.known());
+/// `flush_all [delay]`, in the partitions that this node serves. A transaction runs only one without a delay.
+pub(super) fn flush_all<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, delay: i64) -> Flow {
+    let (state, db, cover) =
+        (context.state, context.client.db, context.client.peer().and_then(|peer| peer.cover));
+    let at_ms = flush_ms(delay, context.clock.unix_ms).filter(|_| lent.is_none());
+    if let Some(keys) = lent {
+        flush(keys);
+    } else if at_ms.is_none() {
+        let Some(held) = state.keyspace.try_enter_every() else { return Flow::Contended };
+        if cover.is_some() {
+            if is_misrouted(state, context.client) {
+                context.client.refuse();
+                return Flow::Next;
+            }
+            if let Some(flow) = await_transactions(context, Mode::Write, &held) {
+                return flow;
+            }
         }
+        let mut keys = Keys::new(state, context.stats, held, Routed::new(), db, context.clock.unix_ms);
+        cover.inspect(|cover| keys.cover(*cover, context.client.known()));
         flush(&mut keys);
-        if keys.is_uncovered() || is_misrouted(context.state, context.client) {
+        if keys.is_uncovered() {
             context.client.refuse();
         }
         settle::unlock(context, &mut keys);
     }
+    context.stats.memcache.add(Count::CmdFlush);
+    state.schedule_flush(db, at_ms);
+    Flow::Next
 }
 
 /// Removes all items of the database of `keys`.

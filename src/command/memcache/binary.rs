@@ -86,10 +86,10 @@ pub(super) fn run<'s>(
             write::error(context.out, tag, Status::TooLarge);
         }
         Request::Stats(words) => return stats::stats(context, Form::Binary(tag.opaque), words, progress),
-        Request::FlushAll { exptime } => {
-            admin::flush_all(context, exptime.into());
-            finish(context.out, frame, Ok(0));
-        }
+        Request::FlushAll { exptime } => match admin::flush_all(context, lent, exptime.into()) {
+            Flow::Next => finish(context.out, frame, Ok(0)),
+            wait => return wait,
+        },
         Request::Noop => write::done(context.out, tag, 0),
         Request::Version => write::text(context.out, tag, MEMCACHED_VERSION),
         Request::Quit => {

@@ -1,4 +1,4 @@
-//! Runs a memcached request as a command of a transaction, which keeps the order of a pipeline (`routing/combined.rs`).
+//! Runs a memcached request as a command of a transaction. That keeps the order of a pipeline (`routing/combined.rs`), and makes `flush_all` atomic.
 //!
 //! These commands are not in the table, so no client can send them.
 
@@ -8,15 +8,15 @@ use crate::engine::error::{self, CmdError};
 use crate::engine::keys::Purpose;
 use crate::engine::memcache::ANSWERED;
 use crate::engine::record::report::{self, Detail};
-use crate::engine::table::command::{Command, Cx, Group, command, flag};
+use crate::engine::table::command::{Command, Cx, Group, Merge, Spread, command, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::spec;
 use crate::state::memcache::Count;
 use shoal_protocol::memcache::{Limits, RequestParser};
 use shoal_protocol::resp::Args;
 
-/// The command for a request that only reads, and that for any other. Their arguments are the key and the request's bytes.
-pub(crate) static COMMANDS: [Command; 2] = [
+/// The commands for a request that only reads its key, for one that may change it, and for a flush. Their arguments are the key, if any, and the request's bytes.
+pub(crate) static COMMANDS: [Command; 3] = [
     command("memcached read", 3, Group::Server, call)
         .flags(flag::READONLY)
         .keys(spec::READ)
@@ -24,6 +24,11 @@ pub(crate) static COMMANDS: [Command; 2] = [
     command("memcached write", 3, Group::Server, call)
         .flags(flag::WRITE.or(flag::DENYOOM))
         .keys(spec::ACCESS_UPDATE)
+        .fact(Fact::RunsItem),
+    command("memcached flush", 2, Group::Server, call)
+        .flags(flag::WRITE.or(flag::WHOLE).or(flag::ATOMIC))
+        .spread(Spread::Partitions(Merge::Same))
+        .fact(Fact::Flushes)
         .fact(Fact::RunsItem),
 ];
 
@@ -36,7 +41,7 @@ fn call(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     context.client.report.begin(Detail::Figures);
     let ran = report::capture(&mut context, true, |context| {
         // The client's node has checked the size.
-        let (raw, limits) = (&args[2], Limits { max_item: usize::MAX, ..Limits::default() });
+        let (raw, limits) = (&args[args.len() - 1], Limits { max_item: usize::MAX, ..Limits::default() });
         context.stats.memcache.add(Count::Requests);
         Some(if raw.first() == Some(&shoal_protocol::memcache::binary::MAGIC) {
             let parsed = shoal_protocol::memcache::binary::RequestParser::new().parse(raw, &limits);

@@ -25,9 +25,13 @@ pub(crate) fn flush_due(state: &State, stats: &WorkerStats) {
     let now_ms = unix_ms();
     state.memcache.tombstones.sweep(now_ms);
     let Some(mut recent) = state.memcache.flushing.try_lock() else { return };
-    while let Some((db, at_ms)) = state.memcache.due_flush(now_ms) {
-        let served = served(state);
-        run(state, stats, db, None);
+    while state.memcache.is_flush_due(now_ms)
+        && let Some(held) = state.keyspace.try_enter_every()
+        && let Some((db, at_ms)) = state.memcache.due_flush(now_ms)
+    {
+        let served =
+            held.iter().filter(|(_, partition)| partition.is_led()).map(|(number, _)| *number).collect();
+        run(state, stats, db, held, None);
         if state.cluster.is_on() {
             let mut due =
                 DueFlush { db, at_ms, version: state.cluster.version(), done: PartitionSet::default() };
@@ -42,24 +46,26 @@ pub(crate) fn flush_due(state: &State, stats: &WorkerStats) {
     };
     for due in recent.iter_mut().filter(|_| state.cluster.has_lease()).filter(stands) {
         let missed = missed(state, due);
-        if !missed.is_empty() && run(state, stats, due.db, Some(missed)) {
+        if !missed.is_empty() && run(state, stats, due.db, Held::new(), Some(missed)) {
             record(state, due, missed);
         }
     }
 }
 
 /// Flushes database `db` in these `partitions`, or in all that this node serves; false if it no longer serves them.
-fn run(state: &State, stats: &WorkerStats, db: usize, partitions: Option<PartitionSet>) -> bool {
-    let mut keys = Keys::new(state, stats, Held::new(), Routed::new(), db, unix_ms());
+fn run<'s>(
+    state: &'s State,
+    stats: &'s WorkerStats,
+    db: usize,
+    held: Held<'s>,
+    partitions: Option<PartitionSet>,
+) -> bool {
+    let mut keys = Keys::new(state, stats, held, Routed::new(), db, unix_ms());
     partitions.inspect(|partitions| keys.cover(*partitions, u64::MAX));
     flush(&mut keys);
     let is_done = !keys.is_uncovered();
     let _nobody = keys.leave(&mut Waits::default());
     is_done
-}
-
-fn served(state: &State) -> PartitionSet {
-    (0..=u8::MAX).filter(|number| state.keyspace.enter(*number).is_led()).collect()
 }
 
 /// The partitions that this node has gained, and that are known to lack the `due` flush.

@@ -9,7 +9,6 @@ use crate::engine::client::Client;
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::memcache::page::Page;
 use crate::engine::memcache::{self, part};
-use crate::engine::place::await_transactions;
 use crate::engine::place::forwarded::{
     Forwarded, Part, Parts, Requester, Target, Validation, by_primary, may_read_twice,
 };
@@ -18,12 +17,10 @@ use crate::engine::place::order::{self, Grouping, Keyed, When};
 use crate::engine::place::owes;
 use crate::engine::table::command::Merge;
 use crate::state::State;
-use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::{Partition, PartitionSet};
 use crate::state::memcache::Count;
 use crate::state::replication::staging::is_worth_staging;
 use crate::state::sync::ticket::Ticket;
-use crate::state::transaction::Mode;
 use shoal_protocol::memcache::binary::{self, Frame, Status};
 use shoal_protocol::memcache::{Fault, KeyScratch, Request, Tokens};
 use shoal_protocol::resp::Proto;
@@ -331,14 +328,11 @@ fn several(
     Some(Flow::Next)
 }
 
-/// Sends `flush_all` to every node, which deletes the items of its partitions immediately or after the delay.
-/// `None` if it is to run here.
+/// Forwards `flush_all` to every node; `None` if it is to run here. One without a delay becomes a transaction (`routing/pending/flush.rs`).
 #[cold]
 fn flush_all(context: &mut RequestContext, delay: i64, raw: &[u8], noreply: bool) -> Option<Flow> {
-    if let Some(peer) = context.client.peer() {
-        // One with a delay has no cover, and changes nothing yet.
-        peer.cover?;
-        return await_transactions(context, Mode::Write, &Held::new());
+    if context.client.is_peer() {
+        return None;
     }
     if let Some(flow) = after_all(context) {
         return Some(flow);

@@ -22,7 +22,7 @@ use crate::harness::{self, eventually};
 /// it, and return other items' values.
 #[test]
 fn an_unknown_outcome_is_told_or_closes_the_connection() {
-    let cluster = Cluster::start_with(3, &["--cache", "loose db=1 replicated=no"]);
+    let cluster = Cluster::start_with(3, &["--cache", "loose db=0 replicated=no"]);
     let [one, victim, other] = &cluster.nodes[..] else { panic!("three were started") };
     let text = |node: &Server, line: &str| {
         let reply = node.connect().line(line).expect("a reply");
@@ -31,18 +31,18 @@ fn an_unknown_outcome_is_told_or_closes_the_connection() {
     assert_eq!(text(other, "CONFIG SET unknown-outcome close"), "OK");
     let (mut told, mut cut) = (one.connect(), other.connect());
     let binary = memcache_binary::Client::connect(one.memcached_addr()).expect("a connection");
-    let [flush, version] = [0x08, 0x0b].map(|opcode| Packet::request(opcode, b"", b"", b""));
-    // There is no record of `flush_all`, nor of a read in a cache without replicas. The second time there is a link.
+    // There is no record of a read in a cache without replicas. The second time there is a link.
     let key = (0..).map(|i| format!("key{i}")).find(|key| serves(victim, key)).expect("it serves some");
+    let [get, delete] = [0x00, 0x04].map(|opcode| Packet::request(opcode, b"", key.as_bytes(), b"").bytes());
+    let version = Packet::request(0x0b, b"", b"", b"").bytes();
     for client in [&mut told, &mut cut] {
-        assert_eq!(client.line("SELECT 1").expect("a reply").to_string(), "+OK");
         assert_eq!(client.line(&format!("SET {key} 0")).expect("a reply").to_string(), "+OK");
     }
     signal(victim, "STOP");
     for client in [&mut told, &mut cut] {
         client.send_raw(format!("GET {key}\r\nSET {key} 1\r\n").as_bytes()).expect("sent");
     }
-    let answers = std::thread::spawn(move || binary.last_words(&[flush.bytes(), version.bytes()].concat()));
+    let answers = std::thread::spawn(move || binary.last_words(&[get, delete, version].concat()));
     std::thread::sleep(Duration::from_millis(100));
     signal(victim, "KILL");
     assert_eq!(answers.join().expect("no panic").expect("it closes"), []);

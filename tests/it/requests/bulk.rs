@@ -93,6 +93,37 @@ fn keys_come_and_go_together() {
     });
 }
 
+/// Checks that a client of `reader` finds all keys or none, while a memcached client of `flusher` removes them.
+fn assert_flushed_at_once(flusher: &Server, reader: &Server) {
+    let (mut client, mut memcached) = (reader.connect(), flusher.connect_memcached());
+    for _ in 0..ROUNDS / 10 {
+        reply_to(&mut client, &format!("MSET {}", keys(" 1")));
+        std::thread::scope(|scope| {
+            let flush = scope.spawn(|| memcached.line("flush_all").expect("a reply"));
+            while !flush.is_finished() {
+                let count = reply_to(&mut client, &format!("EXISTS {}", keys("")));
+                assert!([Some(0), Some(KEYS as i64)].contains(&count.int()), "{count}");
+            }
+            assert_eq!(flush.join().expect("no panic"), "OK\r\n");
+        });
+        assert_eq!(reply_to(&mut client, "DBSIZE").int(), Some(0));
+    }
+    let stats = memcached.line("stats").expect("a reply");
+    assert!(stats.contains(&format!("STAT cmd_flush {}\r\n", ROUNDS / 10)), "{stats}");
+}
+
+#[test]
+fn memcached_flushes_all_nodes_at_once() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    assert_flushed_at_once(&cluster.nodes[0], &cluster.nodes[1]);
+}
+
+#[test]
+fn memcached_flushes_all_partitions_of_a_node_at_once() {
+    let server = node(&["--workers", "3"]);
+    assert_flushed_at_once(&server, &server);
+}
+
 #[test]
 fn a_tagged_key_is_listed_once_while_it_is_renamed() {
     let cluster = Cluster::start_with(3, &DIRECTIVES);

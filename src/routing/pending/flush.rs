@@ -1,0 +1,34 @@
+//! Runs memcached's `flush_all` as a distributed transaction, so that all nodes lose their items at one instant.
+
+use super::PendingRequest;
+use crate::broadcast::pause::are_all_upgraded;
+use crate::engine::place::distributed::Distributed;
+use crate::engine::{memcache, table};
+use crate::routing::network;
+use crate::transaction::coordinator::{Coordinator, Outcome};
+use shoal_protocol::resp::OwnedArgs;
+
+impl PendingRequest<'_> {
+    /// The reply to a flush without a delay; `None` if each node has to be sent its part, as one of 0.4.0 knows no such transaction.
+    pub(super) async fn flush(&mut self) -> Option<Vec<u8>> {
+        match are_all_upgraded(self.worker).await {
+            Some(true) => {}
+            Some(false) => return None,
+            None => return Some(self.refuse_unserved(&[])),
+        }
+        let (row, part) = (table::of_flush(), &self.request.parts[0]);
+        let args = OwnedArgs::from_iter([row.command.name.as_bytes(), &part.requests[0].as_args()[0]]);
+        let flush = Distributed { shown: 1, ..Distributed::single(row, args.as_args()) };
+        let mut coordinator =
+            Coordinator::new(&network::of(self.worker), self.client, self.request.caller.clone());
+        coordinator.is_counted = false;
+        Some(match coordinator.run(&flush, false).await {
+            Outcome::Answered(error) if error.starts_with(b"-") => self.fail(part, &error),
+            Outcome::Answered(reply) => {
+                memcache::answer_in(reply, &mut self.client.report).unwrap_or_else(|| self.undecided())
+            }
+            Outcome::Unserved(partitions) => self.refuse_unserved(&Vec::from_iter(partitions.iter())),
+            Outcome::Unknown | Outcome::Waits { .. } => self.undecided(),
+        })
+    }
+}
