@@ -10,9 +10,9 @@ use crate::config::id;
 use crate::engine::place::forwarded;
 use crate::state::State;
 use shoal_protocol::memcache::binary;
-use shoal_protocol::memcache::{KeyScratch, Limits, Request, RequestParser, Verb};
+use shoal_protocol::memcache::{Fault, KeyScratch, Limits, Request, RequestParser, Verb};
 use shoal_protocol::resp::OwnedArgs;
-use shoal_protocol::resp::{Args, Span};
+use shoal_protocol::resp::{Args, Output, Span};
 use smallvec::SmallVec;
 
 /// Precedes a reply that a transaction has given, to tell it from the errors that may replace any command's.
@@ -69,6 +69,22 @@ pub(crate) fn answer_in(mut reply: Vec<u8>, report: &mut Report) -> Option<Vec<u
     reply.drain(..ANSWERED.len());
     reply.truncate(len);
     Some(reply)
+}
+
+/// The reply to the request in `raw` whose transaction has got this `error` of RESP; `None` if memcached's protocols have no such refusal.
+pub(crate) fn refusal(raw: &[u8], error: &[u8]) -> Option<Vec<u8>> {
+    let (fault, status) = match error.split(|byte| *byte == b' ').next()? {
+        b"-BUSY" => (Fault::Busy, binary::Status::Busy),
+        b"-MISCONF" => (Fault::Unsaved, binary::Status::Unsaved),
+        _ => return None,
+    };
+    if raw.first() != Some(&binary::MAGIC) {
+        return Some(fault.line().to_vec());
+    }
+    let (frame, _) = binary::RequestParser::new().parse(raw, &Limits::default()).ok()??;
+    let mut out = Output::default();
+    binary::write::error(&mut out, frame.tag, status);
+    Some(out.take_bytes())
 }
 
 /// The part that sends the request in `raw` to `target`.
@@ -148,6 +164,15 @@ pub(crate) fn words_and_data<'r>(request: &binary::Request<'r>) -> (OwnedArgs, O
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_has_the_form_of_its_request() {
+        let refused = |raw| refusal(raw, b"-BUSY a script runs\r\n").expect("memcached has it");
+        assert_eq!(refused(b"flush_all\r\n"), Fault::Busy.line());
+        let flush = [&[binary::MAGIC, 0x08][..], &[0; 22]].concat();
+        assert_eq!(refused(&flush)[..8], [0x81, 0x08, 0, 0, 0, 0, 0, 0x85]);
+        assert_eq!(refusal(&flush, b"-CLUSTERDOWN no node\r\n"), None);
+    }
 
     #[test]
     fn only_a_flag_tells_that_a_reader_has_won() {

@@ -60,8 +60,8 @@ impl PendingRequest<'_> {
         }
     }
 
-    /// Runs a command, script or transaction.
-    async fn run_distributed(&mut self, distributed: &Distributed) -> Vec<u8> {
+    /// A coordinator for this request.
+    pub(super) fn coordinator(&mut self) -> Coordinator<'_> {
         let net = network::of(self.worker);
         let request = self.request;
         let mut coordinator = Coordinator::new(&net, self.client, request.caller.clone());
@@ -69,6 +69,12 @@ impl PendingRequest<'_> {
         // The stages of a batch share one deadline.
         coordinator.is_overdue =
             is_overdue(self.worker, self.until, request.is_served(&self.worker.state.cluster.local_map()));
+        coordinator
+    }
+
+    /// Runs a command, script or transaction.
+    async fn run_distributed(&mut self, distributed: &Distributed) -> Vec<u8> {
+        let mut coordinator = self.coordinator();
         match coordinator.run(distributed, distributed.has_waited).await {
             Outcome::Answered(reply) if coordinator.is_unconfirmed && reply.starts_with(b"-") => {
                 self.note_failure(Failure::Unknown);

@@ -126,8 +126,9 @@ fn ask_all(
         for part in &request.parts {
             let is_followed = is_followed(asked.len());
             // A flush may become a transaction.
-            let is_current =
-                may_send && request.flush.is_none() && worker.state.keyspace.is_sharded_as(&request.sharding);
+            let is_current = may_send
+                && !request.is_flush_at_once()
+                && worker.state.keyspace.is_sharded_as(&request.sharding);
             let replica = nearby
                 .and_then(|all| nearby::replica_for(all, part))
                 .filter(|node| links.get(node).is_some());

@@ -81,8 +81,7 @@ impl<'a> PendingRequest<'a> {
         if let [part @ Part { form: Form::Blocking(_), .. }] = &*request.parts {
             return Box::pin(self.block(part)).await;
         }
-        if request.flush.is_some()
-            && request.parts.iter().any(|part| part.target.cover().is_some())
+        if request.is_flush_at_once()
             && let Some(reply) = Box::pin(self.flush()).await
         {
             return reply;

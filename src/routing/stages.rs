@@ -50,7 +50,7 @@ fn reads_string(request: &Forwarded) -> bool {
         || table::find(part.requests[0].as_args()).is_ok_and(|row| row.command.group == Group::String)
 }
 
-/// Whether `request` takes a transaction even if it runs alone.
+/// Whether a `request` on keys takes a transaction even if it runs alone.
 pub(super) fn needs_transaction(request: &Forwarded) -> bool {
     request.distributed.is_some() || request.is_bulk_read() || is_wide_change(request)
 }

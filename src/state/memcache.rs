@@ -90,8 +90,6 @@ pub(crate) struct Memcache {
     pub(crate) prefixes: Prefixes,
     /// Users that may connect, if a file lists them.
     pub(crate) logins: logins::Logins,
-    /// At a gateway: whether a member has `memcached-flush-all no`.
-    pub(crate) nodes_refuse_flush: AtomicBool,
     /// Connections that watch events.
     pub(crate) watchers: watchers::Watchers,
     /// The sockets on which the node accepts connections of this protocol, by file descriptor.

@@ -41,7 +41,6 @@ impl Restrictions {
         }
         let disabled = Vec::from_iter(self.renamed.iter().filter(|(_, new)| new.is_empty()).cloned());
         self.renamed.retain(|(own, new)| new.is_empty() || disabled.iter().all(|(name, _)| name != own));
-        self.refuses_flush |= other.refuses_flush;
         self.logins.add(other.logins);
     }
 }
@@ -59,6 +58,13 @@ impl State {
         (map.value(key) != value.as_deref()).then(|| key.entry(value))
     }
 
+    /// Whether any other member has `memcached-flush-all no`. A flush takes the items of all members, or of none.
+    pub(crate) fn do_others_refuse_flush(&self) -> bool {
+        let map = self.cluster.map();
+        let others = map.members.keys().filter(|node| **node != self.cluster.me());
+        others.filter_map(|node| map.decoded(key(*node))).any(|theirs: Restrictions| theirs.refuses_flush)
+    }
+
     /// Has this gateway enforce the restrictions of the members in `map`.
     pub(crate) fn adopt_restrictions(&self, map: &Metadata) {
         let mut all = Restrictions::default();
@@ -70,7 +76,6 @@ impl State {
             self.renamed.write().clone_from(&all.renamed);
             self.config.switches.set(Features::RENAMES, !all.renamed.is_empty());
         }
-        self.memcache.nodes_refuse_flush.store(all.refuses_flush, std::sync::atomic::Ordering::Release);
         let wanted_logins = self.memcache.logins.are_wanted();
         self.memcache.logins.inherit(all.logins);
         let wants_new_logins = !wanted_logins && self.memcache.logins.are_wanted();

@@ -537,6 +537,12 @@ fn pipelines_get_the_replies_of_one_node_beside_the_previous_release() {
     let Some(previous) = previous() else { return };
     let (_seats, cluster) = mixed([&previous, Path::new(BINARY), Path::new(BINARY)], SPREAD);
     crate::costs::pipelines::assert_items_of_one_node(&cluster.nodes[1]);
+    for node in &cluster.nodes {
+        let mut client = node.connect();
+        pipeline(&mut client, (0..30).map(|nth| format!("SET item{nth} 1")));
+        assert_eq!(node.connect_memcached().line("flush_all").expect("a reply"), "OK\r\n");
+        assert_eq!(pipeline(&mut client, ["DBSIZE"]), [":0"]);
+    }
     assert_eq!(pipeline(&mut cluster.nodes[1].connect(), ["FLUSHALL"]), ["+OK"]);
     crate::costs::pipelines::assert_replies_of_one_node(&cluster.nodes[1..]);
 }

@@ -165,7 +165,7 @@ fn shutdown(context: &mut RequestContext, valid: bool) {
 
 /// Whether `flush_all` is disabled.
 pub(super) fn keeps_items(state: &State) -> bool {
-    !state.config.flag(id::MEMCACHED_FLUSH_ALL) || state.memcache.nodes_refuse_flush.load(Ordering::Acquire)
+    !state.config.flag(id::MEMCACHED_FLUSH_ALL) || state.do_others_refuse_flush()
 }
 
 /// The Unix time in ms at which a `flush_all` with this delay in seconds takes effect; `None` if immediately.

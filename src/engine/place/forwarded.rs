@@ -210,6 +210,12 @@ impl Forwarded {
         matches!(self.validation, Some(Validation::Atomic(_)))
     }
 
+    /// Whether it is memcached's `flush_all` without a delay.
+    #[inline]
+    pub(crate) fn is_flush_at_once(&self) -> bool {
+        self.flush.is_some() && self.parts.iter().any(|part| part.target.cover().is_some())
+    }
+
     pub(crate) fn is_memcached(&self) -> bool {
         self.parts.first().is_some_and(|part| part.form == Form::Memcached)
     }

@@ -4,8 +4,7 @@ use super::PendingRequest;
 use crate::broadcast::pause::are_all_upgraded;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::{memcache, table};
-use crate::routing::network;
-use crate::transaction::coordinator::{Coordinator, Outcome};
+use crate::transaction::coordinator::Outcome;
 use shoal_protocol::resp::OwnedArgs;
 
 impl PendingRequest<'_> {
@@ -17,13 +16,15 @@ impl PendingRequest<'_> {
             None => return Some(self.refuse_unserved(&[])),
         }
         let (row, part) = (table::of_flush(), &self.request.parts[0]);
-        let args = OwnedArgs::from_iter([row.command.name.as_bytes(), &part.requests[0].as_args()[0]]);
+        let raw = &part.requests[0].as_args()[0];
+        let args = OwnedArgs::from_iter([row.command.name.as_bytes(), raw]);
         let flush = Distributed { shown: 1, ..Distributed::single(row, args.as_args()) };
-        let mut coordinator =
-            Coordinator::new(&network::of(self.worker), self.client, self.request.caller.clone());
+        let mut coordinator = self.coordinator();
         coordinator.is_counted = false;
         Some(match coordinator.run(&flush, false).await {
-            Outcome::Answered(error) if error.starts_with(b"-") => self.fail(part, &error),
+            Outcome::Answered(error) if error.starts_with(b"-") => {
+                memcache::refusal(raw, &error).unwrap_or_else(|| self.fail(part, &error))
+            }
             Outcome::Answered(reply) => {
                 memcache::answer_in(reply, &mut self.client.report).unwrap_or_else(|| self.undecided())
             }

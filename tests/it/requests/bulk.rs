@@ -2,7 +2,7 @@
 
 use crate::commands::keyspace::info;
 use crate::harness::asking::{node_text, reply_to};
-use crate::harness::cluster::{Cluster, holders, key_at, signal};
+use crate::harness::cluster::{Cluster, holders, key_at, member_with, signal};
 use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually, node};
 use crate::scripting::scripts::pipeline;
@@ -122,6 +122,29 @@ fn memcached_flushes_all_nodes_at_once() {
 fn memcached_flushes_all_partitions_of_a_node_at_once() {
     let server = node(&["--workers", "3"]);
     assert_flushed_at_once(&server, &server);
+}
+
+#[test]
+fn a_flush_of_memcached_waits_for_a_dead_node_and_then_takes_all_items() {
+    let cluster = Cluster::start(3);
+    let (mut client, mut memcached) = (cluster.nodes[1].connect(), cluster.nodes[0].connect_memcached());
+    reply_to(&mut client, &format!("MSET {}", keys(" 1")));
+    signal(&cluster.nodes[2], "KILL");
+    assert_eq!(memcached.line("flush_all").expect("a reply"), "OK\r\n");
+    assert_eq!(reply_to(&mut client, "DBSIZE").int(), Some(0));
+}
+
+#[test]
+fn a_flush_that_one_member_forbids_removes_nothing() {
+    let mut cluster = Cluster::start(2);
+    cluster.nodes.push(member_with(Some(&cluster.nodes[0]), &["--memcached-flush-all", "no"]));
+    cluster.settle(3);
+    let (mut client, mut memcached) = (cluster.nodes[0].connect(), cluster.nodes[0].connect_memcached());
+    let mut says = |line| memcached.line(line).expect("a reply");
+    eventually("the others know it", || says("stats settings").contains("flush_enabled no"));
+    reply_to(&mut client, &format!("MSET {}", keys(" 1")));
+    assert_eq!(says("flush_all"), "CLIENT_ERROR flush_all not allowed\r\n");
+    assert_eq!(reply_to(&mut client, "DBSIZE").int(), Some(KEYS as i64));
 }
 
 #[test]
