@@ -24,7 +24,8 @@ class Plain
   include Sidekiq::Job
 
   def perform(kind, number)
-    port = Sidekiq.redis { |redis| redis.connection[:port] }
+    # A connection of the pool learns its port from Sentinel only when it is first used.
+    port = Sidekiq.redis { |redis| redis.tap(&:ping).connection[:port] }
     File.write(RUNS, "#{kind} #{number} #{Time.now.to_f} #{port}\n", mode: 'a')
   end
 end
