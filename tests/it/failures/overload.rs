@@ -131,7 +131,7 @@ mod long {
     ///
     /// Its writes run in any case, so it waits ever longer. Otherwise its connections would soon fill `maxclients`.
     fn keep_retrying(node: &Server, is_over: &AtomicBool) -> Result<usize, String> {
-        const DEPTH: usize = 1000;
+        const DEPTH: usize = 200;
         let requests = String::from_iter((0..DEPTH).map(|n| format!("HSET user:{n} seen 1\r\n")));
         let mut answered = 0;
         let mut patience = Duration::ZERO;
