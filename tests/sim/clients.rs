@@ -118,7 +118,7 @@ fn heard(w: &mut World, number: u64, said: Said) {
         }
     }
     w.note(|| format!("{call} at n{} -> {said}", owner.0));
-    let pause = if w.chance(30) { w.rng.u64(MS..5 * MS) } else { w.between_ms(5, 60) };
+    let pause = if w.chance(30) { w.rng.u64(MS..5 * MS) } else { w.between_ms(5, 60) } * w.slowness;
     if client != usize::MAX {
         w.after(pause, move |w| next(w, client));
         if w.setting.reads_locally {

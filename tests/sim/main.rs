@@ -71,6 +71,8 @@ use world::{Setting, Trace, World};
 const SETTLES_MS: u64 = 120_000;
 /// How much longer it may take while a member is dead, as its copies and hints are given up only by the operator, who comes after ten minutes.
 const GIVES_UP_MS: u64 = 600_000;
+/// For so much of that time, clients keep their usual pace.
+const BRISK_MS: u64 = 30_000;
 
 /// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -227,6 +229,8 @@ fn settle(w: &mut World, within_ms: u64) -> u64 {
                 assert!(waited < within_ms + excused, "it does not settle: {why}");
             }
         }
+        // At their usual pace, clients would take minutes of processor time until the operator comes.
+        w.slowness = if (BRISK_MS..GIVES_UP_MS).contains(&excused) && calm == 0 { 50 } else { 1 };
         if calm == 5 {
             return waited;
         }

@@ -195,7 +195,7 @@ pub fn connect_to(w: &World, at: usize) -> Session {
 
 /// Has a client begin its next `round` on a new connection, after a pause of up to `max_ms`.
 pub fn go_on(w: &mut World, max_ms: u64, round: impl FnOnce(&mut World, Session) + 'static) {
-    pause(w, max_ms, move |w| match connect(w) {
+    pause(w, max_ms * w.slowness, move |w| match connect(w) {
         Some(session) => round(w, session),
         None => go_on(w, max_ms, round),
     });

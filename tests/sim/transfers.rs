@@ -79,7 +79,7 @@ pub fn begin(w: &mut World) {
 /// Schedules the next request of a client.
 fn go_on(w: &mut World) {
     let pause = if w.chance(30) { w.between_ms(0, 3) } else { w.between_ms(5, 100) };
-    w.after(pause, |w| {
+    w.after(pause * w.slowness, |w| {
         if w.clients.is_over {
             return;
         }

@@ -261,6 +261,8 @@ pub struct World {
     pub ways: BTreeSet<Way>,
     /// Faults occur until this is cleared.
     pub trouble: bool,
+    /// Clients pause so many times as long between their rounds.
+    pub slowness: u64,
 }
 
 impl World {
@@ -286,6 +288,7 @@ impl World {
             ambushes: Ambushes::default(),
             ways: BTreeSet::new(),
             trouble: true,
+            slowness: 1,
             setting,
         }
     }
