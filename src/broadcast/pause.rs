@@ -28,7 +28,7 @@ const UNCONFIRMED: CmdError =
 /// Pauses all nodes for `timeout_ms`.
 pub(crate) async fn begin(worker: &Rc<Worker>, mode: Paused, timeout_ms: i64) -> Result<(), CmdError> {
     // Most failures show here, before anything is paused. And the wait for a node that has just died does not use up the timeout.
-    are_all_upgraded(worker).await.ok_or(UNREACHABLE)?.then_some(()).ok_or(OUTDATED)?;
+    are_all_upgraded(worker).await?.then_some(()).ok_or(OUTDATED)?;
     let period = Period::new(mode, unix_ms().saturating_add(timeout_ms));
     share(worker, period).await?.then_some(()).ok_or(UNCONFIRMED)
 }
@@ -39,9 +39,9 @@ pub(crate) async fn end(worker: &Rc<Worker>) -> Result<(), CmdError> {
     share(worker, Period::default()).await.map(drop)
 }
 
-/// Whether no member that is up runs 0.4.0, nor any of their gateways; `None` if some do not answer.
-pub(crate) async fn are_all_upgraded(worker: &Rc<Worker>) -> Option<bool> {
-    confirm(worker, 0, UNREACHABLE).await.ok()
+/// Whether no member that is up runs 0.4.0, nor any of their gateways. Fails if some do not answer.
+pub(crate) async fn are_all_upgraded(worker: &Rc<Worker>) -> Result<bool, CmdError> {
+    confirm(worker, 0, UNREACHABLE).await
 }
 
 /// Returns whether all nodes obey the `period`.

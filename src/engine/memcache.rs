@@ -9,6 +9,7 @@ use super::table::{self, Row};
 use crate::config::id;
 use crate::engine::place::forwarded;
 use crate::state::State;
+use crate::text::error_code::ErrorCode;
 use shoal_protocol::memcache::binary;
 use shoal_protocol::memcache::{Fault, KeyScratch, Limits, Request, RequestParser, Verb};
 use shoal_protocol::resp::OwnedArgs;
@@ -73,9 +74,9 @@ pub(crate) fn answer_in(mut reply: Vec<u8>, report: &mut Report) -> Option<Vec<u
 
 /// The reply to the request in `raw` whose transaction has got this `error` of RESP; `None` if memcached's protocols have no such refusal.
 pub(crate) fn refusal(raw: &[u8], error: &[u8]) -> Option<Vec<u8>> {
-    let (fault, status) = match error.split(|byte| *byte == b' ').next()? {
-        b"-BUSY" => (Fault::Busy, binary::Status::Busy),
-        b"-MISCONF" => (Fault::Unsaved, binary::Status::Unsaved),
+    let (fault, status) = match ErrorCode::of_reply(error)? {
+        ErrorCode::Busy => (Fault::Busy, binary::Status::Busy),
+        ErrorCode::Misconf => (Fault::Unsaved, binary::Status::Unsaved),
         _ => return None,
     };
     if raw.first() != Some(&binary::MAGIC) {

@@ -1,7 +1,7 @@
 //! Makes one reply of the answers to the parts of a forwarded request, in either protocol. Pure.
 
 use super::{UNSERVED, multiget, size};
-use crate::engine::place::forwarded::{Form, Forwarded};
+use crate::engine::place::forwarded::Forwarded;
 use crate::engine::place::merge;
 use crate::engine::table::command::Merge;
 use crate::memory;
@@ -36,6 +36,6 @@ pub(super) fn merge(request: &Forwarded, proto: Proto, mut answers: Vec<Vec<u8>>
 /// requests without a reply.
 pub(super) fn is_unserved(request: &Forwarded, answers: &[Vec<u8>]) -> bool {
     !matches!(request.merge, Merge::Only | Merge::Scan(_))
-        && request.parts.first().is_none_or(|part| part.form != Form::Memcached)
+        && !request.is_memcached()
         && answers.iter().all(Vec::is_empty)
 }

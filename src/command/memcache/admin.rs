@@ -176,33 +176,41 @@ pub(super) fn flush_ms(delay: i64, now_ms: i64) -> Option<i64> {
 
 /// `flush_all [delay]`, in the partitions that this node serves. A transaction runs only one without a delay.
 pub(super) fn flush_all<'s>(context: &mut RequestContext<'s, '_>, lent: Lent<'_, 's>, delay: i64) -> Flow {
-    let (state, db, cover) =
-        (context.state, context.client.db, context.client.peer().and_then(|peer| peer.cover));
     let at_ms = flush_ms(delay, context.clock.unix_ms).filter(|_| lent.is_none());
     if let Some(keys) = lent {
         flush(keys);
-    } else if at_ms.is_none() {
-        let Some(held) = state.keyspace.try_enter_every() else { return Flow::Contended };
-        if cover.is_some() {
-            if is_misrouted(state, context.client) {
-                context.client.refuse();
-                return Flow::Next;
-            }
-            if let Some(flow) = await_transactions(context, Mode::Write, &held) {
-                return flow;
-            }
-        }
-        let mut keys = Keys::new(state, context.stats, held, Routed::new(), db, context.clock.unix_ms);
-        cover.inspect(|cover| keys.cover(*cover, context.client.known()));
-        flush(&mut keys);
-        if keys.is_uncovered() {
-            context.client.refuse();
-        }
-        settle::unlock(context, &mut keys);
+    } else if at_ms.is_none()
+        && let Some(flow) = lock_and_flush(context)
+    {
+        return flow;
     }
     context.stats.memcache.add(Count::CmdFlush);
-    state.schedule_flush(db, at_ms);
+    context.state.schedule_flush(context.client.db, at_ms);
     Flow::Next
+}
+
+/// Flushes under the locks of all partitions. Returns how the request goes on if it has not begun.
+fn lock_and_flush(context: &mut RequestContext) -> Option<Flow> {
+    let (state, cover) = (context.state, context.client.peer().and_then(|peer| peer.cover));
+    let Some(held) = state.keyspace.try_enter_every() else { return Some(Flow::Contended) };
+    if cover.is_some() {
+        if is_misrouted(state, context.client) {
+            context.client.refuse();
+            return Some(Flow::Next);
+        }
+        if let Some(wait) = await_transactions(context, Mode::Write, &held) {
+            return Some(wait);
+        }
+    }
+    let mut keys =
+        Keys::new(state, context.stats, held, Routed::new(), context.client.db, context.clock.unix_ms);
+    cover.inspect(|cover| keys.cover(*cover, context.client.known()));
+    flush(&mut keys);
+    if keys.is_uncovered() {
+        context.client.refuse();
+    }
+    settle::unlock(context, &mut keys);
+    None
 }
 
 /// Removes all items of the database of `keys`.

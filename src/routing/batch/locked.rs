@@ -3,7 +3,7 @@
 
 use super::{AnswerWait, Batch};
 use crate::engine::memcache;
-use crate::engine::place::forwarded::{Form, Forwarded, Part};
+use crate::engine::place::forwarded::{Forwarded, Part};
 use crate::engine::record::report::Detail;
 use crate::routing::{PendingRequest, ask_all, combined, multiget, network};
 use crate::state::State;
@@ -18,7 +18,7 @@ const FIRST_PATIENCE: Duration = Duration::from_millis(250);
 impl Batch<'_> {
     /// Answers the bulk read at `place`.
     pub(super) async fn answer_under_locks(&mut self, request: &Forwarded, place: usize) {
-        let (awaiting, answer) = if request.parts[0].form == Form::Memcached {
+        let (awaiting, answer) = if request.is_memcached() {
             Box::pin(self.read_items(request)).await
         } else {
             let mut awaiting = AnswerWait::begin(self.client, None);

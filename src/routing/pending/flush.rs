@@ -11,9 +11,9 @@ impl PendingRequest<'_> {
     /// The reply to a flush without a delay; `None` if each node has to be sent its part, as one of 0.4.0 knows no such transaction.
     pub(super) async fn flush(&mut self) -> Option<Vec<u8>> {
         match are_all_upgraded(self.worker).await {
-            Some(true) => {}
-            Some(false) => return None,
-            None => return Some(self.refuse_unserved(&[])),
+            Ok(true) => {}
+            Ok(false) => return None,
+            Err(_) => return Some(self.refuse_unserved(&[])),
         }
         let (row, part) = (table::of_flush(), &self.request.parts[0]);
         let raw = &part.requests[0].as_args()[0];
