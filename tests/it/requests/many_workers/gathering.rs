@@ -14,6 +14,10 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 const DIRECTIVES: [&str; 3] = ["--workers", "8", LONG_LEASE];
+/// Logs the commands that the gathering counts as slow.
+const LOG_SLOW: &str = "--slowlog-log-slower-than 30000";
+/// So many clusters are tried for one in which no command of the load loses its core.
+const TRIES: usize = 5;
 
 fn await_workers(client: &mut Client, count: usize) {
     eventually(&format!("{count} workers are in use"), || figure(client, "shoal_workers_in_use") == count);
@@ -25,6 +29,26 @@ fn crowd(node: &Server, count: usize) -> Vec<Client> {
     await_workers(&mut node.connect(), 1);
     clients.iter_mut().for_each(|client| assert_eq!(pipeline(client, ["PING"]), ["+PONG"]));
     clients
+}
+
+/// Whether the command of `request` has counted as slow, as one does that loses its core. It then runs apart from the hosts.
+fn has_been_slow(node: &Server, request: &str) -> bool {
+    let slow = node.connect().line("SLOWLOG GET -1").expect("a reply");
+    slow.items().iter().any(|entry| request.starts_with(&*text(&entry.items()[3].items()[0])))
+}
+
+/// Two nodes with a crowd each. The first has made a habit of `script` on the returned key, so that it runs at the host.
+fn with_habit(script: &str) -> (Cluster, [Vec<Client>; 2], String) {
+    let try_once = |_| {
+        let cluster = Cluster::start_with(2, &[&DIRECTIVES[..], &[LOG_SLOW]].concat());
+        let mut crowds = [0, 1].map(|n| crowd(&cluster.nodes[n], 32));
+        let key = key_at(&cluster.nodes[0], "own");
+        for _ in 0..40 {
+            crowds[0][0].call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
+        }
+        (!has_been_slow(&cluster.nodes[0], "EVAL")).then_some((cluster, crowds, key))
+    };
+    (0..TRIES).find_map(try_once).unwrap_or_else(|| disturbed("scripts are slow"))
 }
 
 #[test]
@@ -48,13 +72,9 @@ fn a_slow_command_leaves_the_crowd() {
 #[test]
 fn a_script_in_constant_use_that_turns_slow_holds_up_nobody() {
     repeat_if_stalled(|| {
-        let cluster = Cluster::start_with(2, &DIRECTIVES);
-        let mut clients = crowd(&cluster.nodes[0], 32);
+        let script = "for i = 1, ARGV[1] do end";
+        let (_cluster, [mut clients, _], key) = with_habit(script);
         let mut runner = clients.pop().expect("a client");
-        let (script, key) = ("for i = 1, ARGV[1] do end", key_at(&cluster.nodes[0], "own"));
-        for _ in 0..40 {
-            runner.call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
-        }
         runner.send(&["EVAL", script, "1", &key, "1e12"]).expect("sent");
         // They would get BUSY if they had waited for it.
         for (n, client) in clients.iter_mut().enumerate() {
@@ -69,15 +89,10 @@ fn a_script_in_constant_use_that_turns_slow_holds_up_nobody() {
 #[test]
 fn a_worker_that_cannot_keep_up_makes_all_nodes_spread_their_clients() {
     repeat_if_stalled(|| {
-        let cluster = Cluster::start_with(2, &DIRECTIVES);
-        let mut watcher = crowd(&cluster.nodes[0], 32);
-        let sleeper = &mut crowd(&cluster.nodes[1], 32)[12];
-        // It becomes a habit first, and so runs at the host. It stays there, as it keeps using its key.
-        let (script, key) =
-            ("for i = 1, ARGV[1] do redis.call('GET', KEYS[1]) end", key_at(&cluster.nodes[1], "own"));
-        for _ in 0..40 {
-            sleeper.call(&["EVAL", script, "1", &key, "0"]).expect("a reply");
-        }
+        // It stays at the host, as it keeps using its key.
+        let script = "for i = 1, ARGV[1] do redis.call('GET', KEYS[1]) end";
+        let (cluster, [mut clients, mut watcher], key) = with_habit(script);
+        let sleeper = &mut clients[0];
         sleeper.send(&["EVAL", script, "1", &key, "1e12"]).expect("sent");
         let began = Instant::now();
         while figure(&mut watcher[0], "shoal_workers_in_use") < 8 {
@@ -88,7 +103,7 @@ fn a_worker_that_cannot_keep_up_makes_all_nodes_spread_their_clients() {
             }
         }
         eventually("the script is killed", || {
-            pipeline(&mut cluster.nodes[1].connect(), ["SCRIPT KILL"]) == ["+OK"]
+            pipeline(&mut cluster.nodes[0].connect(), ["SCRIPT KILL"]) == ["+OK"]
         });
         await_workers(&mut watcher[0], 1);
     });
@@ -157,7 +172,7 @@ mod long {
     /// The messages between the nodes for requests of many clients that arrive together. `None` if one has lost its core for so
     /// long that its command counts as slow, which makes all clients leave their host.
     fn messages(workers: &str, request: &str) -> Option<i64> {
-        let directives = ["--workers", workers, LONG_LEASE, "--slowlog-log-slower-than", "30000"];
+        let directives = ["--workers", workers, LONG_LEASE, LOG_SLOW];
         let cluster = Cluster::start_with(3, &directives);
         let mut clients = crowd(&cluster.nodes[0], 128);
         let mut after_rounds = |rounds: usize| -> i64 {
@@ -175,10 +190,7 @@ mod long {
         };
         let before = after_rounds(5);
         let count = after_rounds(50) - before;
-        let slow = cluster.nodes[0].connect().line("SLOWLOG GET -1").expect("a reply");
-        let is_of_load =
-            |entry: &shoal_testkit::Value| request.starts_with(&*text(&entry.items()[3].items()[0]));
-        (!slow.items().iter().any(is_of_load)).then_some(count)
+        (!has_been_slow(&cluster.nodes[0], request)).then_some(count)
     }
 
     #[test]
@@ -186,7 +198,7 @@ mod long {
         for request in ["SET k# v\r\n", "MSET a# 1 b# 2\r\n"] {
             repeat_if_stalled(|| {
                 let counts = ["1", "4", "16", "64"].map(|workers| {
-                    (0..3)
+                    (0..TRIES)
                         .find_map(|_| messages(workers, request))
                         .unwrap_or_else(|| disturbed("commands are slow"))
                 });
