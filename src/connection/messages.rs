@@ -72,6 +72,8 @@ impl Connection {
         self.tell_others().await;
         let (state, client) = (&self.worker.state, &mut self.client);
         if client.tracking.is_some() && client.request.blocked.is_none() {
+            // A new primary may have answered for one that took its invalidations along.
+            state.has_followed_map().await;
             // They leave with the replies, as a library looks into its cache as soon as it has these.
             mail::open(state, self.worker.stats(), client, &mut self.output);
             may_have_gap |= client.conditions.messages.take().is_some_and(|it| it.may_have_gap);

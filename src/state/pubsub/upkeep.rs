@@ -48,6 +48,15 @@ impl State {
         }
         self.cluster.incarnation().is_some_and(|process| self.cluster.map().runs(self.cluster.me(), process))
     }
+
+    /// Ready once the caching clients have been told what the present map means for them.
+    pub(crate) async fn has_followed_map(&self) {
+        let (audience, cluster) = (&self.audience, &self.cluster);
+        let is_done = |_| !cluster.is_on() || audience.version.load(Ordering::Acquire) >= cluster.version();
+        if !is_done(0) {
+            audience.contacts.wait_for(is_done).await;
+        }
+    }
 }
 
 impl Upkeep {
@@ -172,6 +181,15 @@ impl Upkeep {
         state.invalidate(
             epochs().filter(|(_, now, before)| now != before).map(|(number, ..)| number).collect(),
         );
+        // The successor of a silent primary answers retries at once, and does not repeat the invalidations for prefixes.
+        if map
+            .partitions
+            .iter()
+            .zip(&self.epochs)
+            .any(|(now, before)| now.epoch != *before && !now.was_handed_over)
+        {
+            state.tracking.missed();
+        }
         // As when the survivors of a lost majority go on from an older map.
         if epochs().any(|(_, now, before)| now < before) {
             state.audience.order.lock().forget_entries();

@@ -114,6 +114,20 @@ fn a_subscription_holds_at_once_in_a_proxy_of_memcached() {
 mod long {
     use super::*;
 
+    /// The primary may have made a write whose invalidation it has not sent.
+    #[test]
+    fn a_client_that_tracks_prefixes_drops_its_keys_before_a_successor_answers() {
+        let cluster = Cluster::start(3);
+        let gateway = gateway(&cluster, &["--workers", "2"]);
+        let mut client = Client::connect_resp(gateway.resp_addr(), 3).expect("a connection");
+        assert_eq!(says(&mut client, "CLIENT TRACKING ON BCAST NOLOOP"), "+OK");
+        let key = key_at(&cluster.nodes[2], "key");
+        signal(&cluster.nodes[2], "STOP");
+        let mut heard = [&format!("INCR {key}"), "PING"].map(|line| says(&mut client, line));
+        heard.sort();
+        assert_eq!(heard, [":1", ">[\"invalidate\" nil]"]);
+    }
+
     #[test]
     fn the_events_that_a_hung_gateway_holds_are_released() {
         // With this lease, events are released in any case only long after a client has given up.
