@@ -11,11 +11,15 @@ use crate::state::{State, unix_ms};
 use crate::worker::Worker;
 use bytes::Bytes;
 use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Follows the version in [`kind::SETTLED`](crate::transport::data::kind::SETTLED) if the answer is to wait for the pause.
 pub(super) const SUBJECT: u8 = 2;
 /// The answer of a member that obeys the cluster's pause, as do its gateways. That of 0.4.0 is empty.
 const OBEYED: &[u8] = &[1];
+/// In place of the version of a pause's map: the question is only whether pauses are obeyed.
+const PROBE: u64 = 0;
 
 const OUTDATED: CmdError = CmdError::new(
     "ERR a node or gateway of an earlier release does not follow the cluster's pause; finish the upgrade first",
@@ -41,7 +45,7 @@ pub(crate) async fn end(worker: &Rc<Worker>) -> Result<(), CmdError> {
 
 /// Whether no member that is up runs 0.4.0, nor any of their gateways. Fails if some do not answer.
 pub(crate) async fn are_all_upgraded(worker: &Rc<Worker>) -> Result<bool, CmdError> {
-    confirm(worker, 0, UNREACHABLE).await
+    confirm(worker, PROBE, UNREACHABLE).await
 }
 
 /// Returns whether all nodes obey the `period`.
@@ -63,5 +67,10 @@ pub(super) async fn applied_here(state: &State, version: u64) -> Bytes {
     // The users of a map are applied after its pause.
     users::applied_here(state, version).await;
     state.pause.is_noticed().await;
+    // Its worker notices the pause while such a script goes on writing.
+    let now_ms = unix_ms();
+    if let Some((_, until_ms)) = state.pause.asked().at(now_ms).filter(|_| version != PROBE) {
+        let _ = timeout(Duration::from_millis(until_ms.abs_diff(now_ms)), state.scripts.end_of_busy()).await;
+    }
     if state.cluster.gateways.all_obey_pauses(state.cluster.now_ns()) { OBEYED.into() } else { Bytes::new() }
 }

@@ -7,6 +7,7 @@
 //! One request at a time has the *script lock*, which nobody waits for: it may wait for partitions while it holds others,
 //! and change scripts and functions.
 
+use super::sync::event_count::EventCount;
 use super::sync::read_mostly::ReadMostly;
 use super::sync::worker::PerWorker;
 use super::unix_ms;
@@ -88,6 +89,8 @@ pub struct Scripts {
     unrestricted: AtomicBool,
     /// The scripts that have exceeded their time limit, the first one first.
     slow: Mutex<Vec<(Slow, Arc<Control>)>>,
+    /// How many of those there are.
+    slow_count: EventCount,
     /// The machines that have all scripts and functions.
     main: Machines,
     /// The machines of each worker, and those of all other threads.
@@ -136,7 +139,7 @@ impl Running<'_> {
         }));
         let mut all = self.scripts.slow.lock();
         all.push((slow, Arc::clone(control)));
-        self.scripts.switches.set(Features::SLOW_SCRIPT, true);
+        self.scripts.note_slow(all.len());
     }
 
     /// Whether the script has exceeded its time limit.
@@ -172,7 +175,7 @@ impl Drop for Running<'_> {
         if let Some(control) = &self.control {
             let mut all = self.scripts.slow.lock();
             all.retain(|(_, other)| !Arc::ptr_eq(other, control));
-            self.scripts.switches.set(Features::SLOW_SCRIPT, !all.is_empty());
+            self.scripts.note_slow(all.len());
         }
     }
 }
@@ -359,6 +362,16 @@ impl Scripts {
     #[inline]
     pub(crate) fn is_busy(&self) -> bool {
         self.switches.on().any(Features::SLOW_SCRIPT)
+    }
+
+    /// Ready once none [is busy](Scripts::is_busy).
+    pub(crate) async fn end_of_busy(&self) {
+        self.slow_count.wait_for(|count| count == 0).await;
+    }
+
+    fn note_slow(&self, count: usize) {
+        self.switches.set(Features::SLOW_SCRIPT, count > 0);
+        self.slow_count.set(count as u64);
     }
 
     /// Whether a script is running in place.

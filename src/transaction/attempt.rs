@@ -204,6 +204,7 @@ pub(super) struct Member {
     work: Vec<Work>,
     work_bytes: usize,
     needs_memory: bool,
+    /// Whether any of its steps has written. A pause then refuses the later ones too, and so the vote.
     writes: bool,
     /// The results that have arrived and were not taken yet, by the index of their [`Slot`].
     outputs: BTreeMap<usize, Output>,

@@ -37,7 +37,7 @@ pub struct Step {
     pub(crate) user: Option<Vec<u8>>,
     /// Whether nothing is to be done if the node is out of memory.
     pub(crate) needs_memory: bool,
-    /// Whether the work is for a write command, so that nothing is to be done if the node cannot store changes.
+    /// Whether this or an earlier step is for a write command, so that nothing is to be done if the node cannot store changes.
     pub(crate) writes: bool,
     /// What to do, in order.
     pub work: Vec<Work>,

@@ -182,7 +182,7 @@ impl Attempt {
             caller,
             user,
             needs_memory: std::mem::take(&mut member.needs_memory),
-            writes: std::mem::take(&mut member.writes),
+            writes: member.writes,
             work: std::mem::take(&mut member.work),
             end,
             announcement,

@@ -126,6 +126,41 @@ fn a_pause_holds_neither_its_own_transaction_nor_what_precedes_it() {
     assert_eq!(figure(node, "paused_timeout_milliseconds"), 0);
 }
 
+/// Sends `request`, and returns its connection once it has locked `key`. Also returns one that waits to read the key.
+fn with_lock(node: &Server, request: &[&str], key: &str) -> [Client; 2] {
+    let (mut runner, mut reader) = (node.connect(), node.connect());
+    runner.send(request).expect("sent");
+    eventually("the key is locked", || {
+        reader.send(&["GET", key]).expect("sent");
+        reader.recv_within(Duration::from_millis(500)).expect("a connection").is_none()
+    });
+    [runner, reader]
+}
+
+#[test]
+fn a_pause_undoes_a_transaction_that_has_written_and_goes_on_reading() {
+    let cluster = Cluster::start_with(2, &[&PATIENT[..], &["--busy-reply-threshold", "0"]].concat());
+    let [near, far] = [0, 1].map(|at| key_at(&cluster.nodes[at], "key"));
+    let script = "local key = '{' .. ARGV[1] .. '}' \
+        for n = redis.call('INCR', ARGV[1]), 1e12 do if redis.call('GET', key .. n) then return end end";
+    let [_runner, mut reader] = with_lock(&cluster.nodes[0], &["EVAL", script, "1", &near, &far], &far);
+    assert_eq!(ask_node(&cluster.nodes[1], "CLIENT PAUSE 600000 WRITE"), "+OK");
+    assert_eq!(next(&mut reader), "nil");
+}
+
+#[test]
+fn a_pause_is_confirmed_only_after_a_busy_script() {
+    let cluster = Cluster::start_with(2, &[&PATIENT[..], &["--busy-reply-threshold", "10"]].concat());
+    let key = key_at(&cluster.nodes[1], "key");
+    let [mut runner, mut killer, mut admin] = [1, 1, 0].map(|at| cluster.nodes[at].connect());
+    runner.send(&["EVAL", "while true do end", "1", &key]).expect("sent");
+    eventually("the script is busy", || says(&mut killer, "PING").starts_with("-BUSY"));
+    admin.send(&["CLIENT", "PAUSE", "600000", "WRITE"]).expect("sent");
+    assert_eq!(admin.recv_within(Duration::from_millis(500)).expect("a connection"), None);
+    assert_eq!(says(&mut killer, "SCRIPT KILL"), "+OK");
+    assert_eq!(next(&mut admin), "+OK");
+}
+
 #[test]
 fn no_key_expires_or_is_evicted_at_any_node_during_a_pause() {
     let cluster = Cluster::start_with(2, &[PATIENT[0], PATIENT[1], "--maxmemory-policy", "allkeys-lru"]);
