@@ -129,12 +129,11 @@ mod long {
 
     /// Sends pipelines until it `is_over`, and connects anew whenever one is late. Returns how many were answered, or an error reply.
     ///
-    /// Its writes run in any case, so it waits ever longer. Otherwise its connections would soon fill `maxclients`.
-    fn keep_retrying(node: &Server, is_over: &AtomicBool) -> Result<usize, String> {
+    /// Its writes run in any case, so its `patience` grows. Otherwise its connections would soon fill `maxclients`.
+    fn keep_retrying(node: &Server, mut patience: Duration, is_over: &AtomicBool) -> Result<usize, String> {
         const DEPTH: usize = 200;
         let requests = String::from_iter((0..DEPTH).map(|n| format!("HSET user:{n} seen 1\r\n")));
         let mut answered = 0;
-        let mut patience = Duration::ZERO;
         'connecting: while !is_over.load(Relaxed) {
             let mut client = node.connect();
             patience += Duration::from_secs(1);
@@ -158,13 +157,15 @@ mod long {
     }
 
     /// Gives these `nodes` a fifth of the time each, and 300 clients that retry, for as long as the work `beside` takes.
-    /// Returns what [`keep_retrying`] does, for all clients.
+    /// Returns what [`keep_retrying`] does, for all clients. Writes run in the order of their arrival, so on a slow machine all
+    /// answers are too late for those. One more client comes behind them, and waits.
     fn overload(nodes: &[Server], beside: impl FnOnce()) -> Result<usize, String> {
         let _throttle = throttle(nodes);
         let is_over = &AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let nodes = nodes.iter().cycle().take(300);
-            let clients = Vec::from_iter(nodes.map(|node| scope.spawn(move || keep_retrying(node, is_over))));
+            let patiences = [Duration::ZERO; 300].into_iter().chain([Duration::from_secs(120)]);
+            let start = |(node, patience)| scope.spawn(move || keep_retrying(node, patience, is_over));
+            let clients = Vec::from_iter(nodes.iter().cycle().zip(patiences).map(start));
             let outcome = catch_unwind(AssertUnwindSafe(beside));
             is_over.store(true, Relaxed);
             outcome.unwrap_or_else(|failure| resume_unwind(failure));

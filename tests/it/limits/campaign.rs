@@ -423,22 +423,28 @@ mod long {
     /// The messages of many scripts may wait for a member. They must leave enough memory to encode them.
     #[test]
     fn messages_that_pile_up_leave_room_to_send_them() {
-        let mut cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);
-        cluster.nodes.push(capped_gateway(&cluster));
-        let (members, gateway) = (&cluster.nodes[..3], &cluster.nodes[3]);
+        let cluster = capped_cluster(&[ULIMIT_MB; 3], &[LONGEST_LEASE]);
+        let members = &cluster.nodes;
         let script = "for i = 1, ARGV[1] do redis.call('PUBLISH', 'news', string.rep('x', 70000)) end";
-        let before_mb = used_mb(gateway);
         // One long script, and a pipeline of short ones.
         for (messages, scripts) in [("300", 1), ("3", 100)] {
+            // What is left of an earlier crowd could make the scripts wait for memory.
+            let gateway = &capped_gateway(&cluster);
+            let before_mb = used_mb(gateway);
             let request = encode(&["EVAL", script, "0", messages]).repeat(scripts);
             let (mut watcher, mut publisher) = (gateway.connect(), gateway.connect());
 
             members.iter().for_each(|member| signal(member, "STOP"));
             publisher.send_raw(&request).unwrap();
+            let mut shown = [0; 4];
             eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
                 let [used, kept, most, limit] =
                     ["used_memory", "request_memory_used", "request_memory_limit", "memory_limit"]
                         .map(|name| figure(&mut watcher, name));
+                let figures = [used, kept, most, limit].map(|bytes| bytes >> 20);
+                if std::mem::replace(&mut shown, figures) != figures {
+                    println!("after {before_mb} MB, used, kept, allowed and the limit are {figures:?} MB");
+                }
                 // A request may take a third of what is left.
                 (used + kept) >> 20 >= before_mb + 40 && used + kept + 3 * most <= limit
             });
