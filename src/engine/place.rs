@@ -92,6 +92,15 @@ fn forward_in_turn(
             Placement::AsUsual => {}
         }
     }
+    if is_own && messages::may_publish(row.command) {
+        // A script that strays has keys, even if it declares none.
+        let strays = || is_script_for_coordinator(context, row, args);
+        if messages::follows_messages(context.client, held)
+            || (context.client.has_unreleased_messages() && strays())
+        {
+            return Some(Flow::Contended);
+        }
+    }
     let (when, grouping) =
         if is_own { order_of(context, row, args, held) } else { (When::Now, Grouping::default()) };
     if when == When::Afterwards {
@@ -332,6 +341,8 @@ fn push_distributed(context: &mut RequestContext, distributed: Distributed) {
             .requests
             .iter()
             .all(|(row, args)| order::is_combinable(context.state, row, args.as_args(), is_queued));
+    context.client.pipeline.order.may_publish |=
+        distributed.requests.iter().any(|(row, _)| messages::may_publish(row.command));
     push(context, Parts::new(), Merge::Only).distributed = Some(Box::new(distributed));
     context.client.pipeline.order.has_local_part = true;
     context.client.pipeline.ends_batch |= !is_combinable;

@@ -2,7 +2,7 @@
 //!
 //! - No message arrives twice, and none that was refused.
 //! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed,
-//!   or that has reached its node after its SUBSCRIBE.
+//!   or that has reached its node after its SUBSCRIBE, or that follows one of its connection which the subscriber has heard.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
 //! - All subscribers get their common messages in the same order, also across channels.
 
@@ -147,12 +147,16 @@ pub fn check(w: &mut World) {
     for Subscriber { session, channels, arrived, confirmed } in subscribers {
         let at = session.node();
         let mut heard = BTreeSet::new();
-        let mut latest = BTreeMap::new();
+        let (mut first, mut latest) = (BTreeMap::new(), BTreeMap::new());
         let mut latest_of_key = BTreeMap::new();
         for (_, push) in &session.socket.borrow().pushes {
             let number = crate::lists::element(&push.items()[2]);
             assert!(heard.insert(number), "message {number} has arrived twice at n{at}");
             assert_ne!(published[&number].said, Said::Nobody, "message {number} has arrived at n{at}");
+            // A new hub may repeat older ones for a node that has been down.
+            if published[&number].ended > arrived {
+                first.entry((published[&number].publisher, published[&number].channel)).or_insert(number);
+            }
             let before = published[&number].publisher.and_then(|publisher| latest.insert(publisher, number));
             let before =
                 before.max(published[&number].key.as_ref().and_then(|key| latest_of_key.insert(key, number)));
@@ -164,7 +168,10 @@ pub fn check(w: &mut World) {
             // A subscriber that was closed may lack the last messages, but none before a later one of their publisher.
             let is_followed =
                 message.publisher.is_some_and(|publisher| latest.get(&publisher) > Some(number));
-            let is_later = message.sent > confirmed || (message.node == at && message.arrived > arrived);
+            let is_preceded = message.publisher.is_some()
+                && first.get(&(message.publisher, message.channel)).is_some_and(|first| first < number);
+            let is_later =
+                is_preceded || message.sent > confirmed || (message.node == at && message.arrived > arrived);
             let is_due = is_later
                 && channels.contains(&message.channel)
                 && matches!(message.said, Said::Reply(_))

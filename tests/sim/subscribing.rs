@@ -91,12 +91,13 @@ fn before_the_confirmation(uninformed: usize, publisher: usize) -> Scene {
     let key = name(&w, "topic", nth.expect("a key of each node"));
     let publisher = sessions::connect_to(&w, publisher);
     let mut scene = Scene { subscriber: sessions::connect_to(&w, SUBSCRIBER), publisher, w, key };
-    // The first message after a pause goes to all nodes, so each node has one now.
+    // The first messages after a pause go to all nodes, so each node has had those.
     for at in 0..3 {
         let session = sessions::connect_to(&scene.w, at);
         send(&mut scene.w, &session, vec!["PUBLISH other 0".into()]);
     }
     scene.await_replies();
+    scene.w.run_ms(100);
     scene.w.net.stalls.insert((SUBSCRIBER, uninformed), scene.w.now + 100 * MS);
     scene.subscriber = subscribe(&mut scene.w, SUBSCRIBER);
     scene.w.run_ms(5);
@@ -133,4 +134,21 @@ fn a_subscriber_that_hears_the_start_of_a_pipeline_hears_all_of_it() {
     w.run_ms(5);
     send(&mut w, &publisher, (1..=3).map(|number| format!("PUBLISH news {number}")).collect());
     assert_eq!(Scene { w, publisher, subscriber, key: String::new() }.heard(), [1, 2, 3]);
+}
+
+/// Each `#` is the next number. The node `uninformed` would find no subscriber for the last.
+#[test]
+fn a_subscriber_that_has_heard_a_request_hears_the_rest_of_its_pipeline() {
+    let (plain, with_key) = ("PUBLISH news #", "MULTI;INCR KEY;PUBLISH news #;EXEC");
+    for (uninformed, requests) in [
+        (PRIMARY, &[plain, with_key][..]),
+        (PRIMARY, &[plain, plain, with_key]),
+        (PUBLISHER, &[with_key, plain]),
+    ] {
+        let mut scene = before_the_confirmation(uninformed, PUBLISHER);
+        let numbered = (1..).zip(requests).map(|(number, it): (u64, _)| it.replace('#', &number.to_string()));
+        let pipeline = Vec::from_iter(numbered).join(";").replace("KEY", &scene.key);
+        send(&mut scene.w, &scene.publisher, pipeline.split(';').map(String::from).collect());
+        assert_eq!(scene.heard(), Vec::from_iter(1..=requests.len() as u64), "{pipeline}");
+    }
 }

@@ -3,12 +3,14 @@
 use super::forwarded::{Form, Forwarded, Part};
 use super::whole::shared;
 use crate::config::notify;
+use crate::engine::client::Client;
 use crate::engine::context::RequestContext;
 use crate::engine::settle::messages::Interest;
 use crate::engine::table::command::{Command, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, Row};
 use crate::state::State;
+use crate::state::keyspace::Guard;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -23,7 +25,9 @@ pub(super) enum Placement {
 /// Places a client's request of pub/sub.
 #[inline(never)]
 pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
-    if follows_subscriber(context, [row.command].into_iter()) {
+    if follows_subscriber(context, [row.command].into_iter())
+        || (may_publish(row.command) && follows_messages(context.client, &[]))
+    {
         return Placement::Later;
     }
     let (state, client, command) = (context.state, &mut *context.client, row.command);
@@ -61,10 +65,24 @@ pub(super) fn follows_subscriber<'c>(
     waits
 }
 
+/// Whether a request on the `held` partitions that [may publish](may_publish) has to wait until the earlier messages of its pipeline
+/// have arrived. Its own could otherwise be discarded before a new subscriber hears those (`state/pubsub/beginning.rs`).
+pub(super) fn follows_messages(client: &Client, held: &[(u8, Guard<'_>)]) -> bool {
+    if held.is_empty() {
+        return client.pipeline.order.may_publish;
+    }
+    let is_elsewhere = || held.iter().any(|(_, partition)| !partition.is_led());
+    client.has_unreleased_messages() || (client.conditions.waits.has_arrivals() && is_elsewhere())
+}
+
+/// Whether a `command` is PUBLISH or the like, or a script that may call it.
+pub(super) fn may_publish(command: &Command) -> bool {
+    command.flags.any(flag::PUBSUB | flag::SCRIPT) && command.flags.has(flag::MAY_REPLICATE)
+}
+
 /// Whether a `command` may publish anything, or cause an event that is published.
 fn may_be_heard(state: &State, command: &Command) -> bool {
-    command.may_change()
-        && (command.flags.any(flag::PUBSUB | flag::SCRIPT) || state.notifies(notify::CHANNELS))
+    may_publish(command) || (command.may_change() && state.notifies(notify::CHANNELS))
 }
 
 impl Forwarded {

@@ -148,6 +148,8 @@ pub(crate) struct Order {
     unconfirmed: Option<Option<u8>>,
     /// Whether a WATCH is among the forwarded requests.
     pub(super) has_watch: bool,
+    /// Whether any of them is a script or a transaction that may publish.
+    pub(super) may_publish: bool,
     /// Whether this node has yet to run a part of any of them.
     pub(crate) has_local_part: bool,
     /// A time before any of them is sent, and before any read that follows one has run in place.

@@ -12,7 +12,8 @@ use super::way::{self, Shape, Span, Way};
 use super::whole::{await_whole, changes_at_once, shared, validation_of_whole, whole};
 use super::{
     copies, count_for_regions, distribute, is_among_reads, is_late, is_misrouted, is_script_for_coordinator,
-    is_spread, is_staged, leased, must_be_sent_again, note_written, pops, push, push_distributed, scatter,
+    is_spread, is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed,
+    scatter,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
@@ -252,6 +253,7 @@ fn forward(context: &mut RequestContext, row: &'static Row, args: Args, held: &H
     part.is_recorded = held.len() == 1 && command.may_change();
     // Also if this node knows no subscriber, as the primary may hear of one first.
     let holds = runs_script(command) && context.client.has_unheard();
+    context.client.pipeline.order.may_publish |= messages::may_publish(command);
     let may_read_copy = leased::may_ask_copy(context)
         && held.len() == 1
         && leased::is_plain_read(context.state, command, args);

@@ -7,7 +7,7 @@ use super::order::{self, Commands, Grouping, When};
 use super::watch::{self, Watch};
 use super::way::{self, Needs, Shape, Span, Way};
 use super::{
-    count_for_regions, distribute, is_among_reads, is_script_for_coordinator, is_staged, leased,
+    count_for_regions, distribute, is_among_reads, is_script_for_coordinator, is_staged, leased, messages,
     must_be_sent_again, note_written, push, push_distributed,
 };
 use crate::cluster::link::LARGE_BYTES;
@@ -49,8 +49,17 @@ pub(crate) fn forward_transaction(
     {
         return Some(Flow::Contended);
     }
-    if super::messages::follows_subscriber(context, queued(multi).map(|(row, _)| row.command)) {
+    if messages::follows_subscriber(context, queued(multi).map(|(row, _)| row.command)) {
         return Some(Flow::Contended);
+    }
+    if !is_peer && may_publish(multi) {
+        // One without keys may hold the partition of a shard channel, and yet run here.
+        let has_keys = !queued(multi).all(|(row, _)| is_keyless(row.command));
+        if messages::follows_messages(context.client, held)
+            || (!has_keys && messages::follows_messages(context.client, &[]))
+        {
+            return Some(Flow::Contended);
+        }
     }
     let (when, grouping) =
         if is_peer { (When::Now, Grouping::default()) } else { order_of(context, multi, held) };
@@ -155,6 +164,10 @@ fn may_write(multi: &Multi) -> bool {
     queued(multi).any(|(row, _)| row.command.flags.any(flag::WRITE | flag::SCRIPT))
 }
 
+fn may_publish(multi: &Multi) -> bool {
+    queued(multi).any(|(row, _)| messages::may_publish(row.command))
+}
+
 /// Whether a client's transaction must be distributed wherever its keys are.
 fn must_distribute(context: &RequestContext, multi: &Multi) -> bool {
     // A script that strays makes the transaction run again, and a command without keys cannot be undone.
@@ -226,7 +239,8 @@ fn send(context: &mut RequestContext, multi: &Multi, held: &Held<'_>, grouping: 
         is_recorded: held.len() == 1,
         places: Vec::new(),
     };
-    let publishes = queued(multi).any(|(row, _)| row.command.flags.any(flag::PUBSUB | flag::SCRIPT));
+    let publishes = may_publish(multi);
+    context.client.pipeline.order.may_publish |= publishes;
     let holds = publishes && context.client.has_unheard();
     let watched = std::mem::take(&mut context.client.watching.elsewhere);
     let request = push(context, SmallVec::from([part]), Merge::Only);

@@ -178,6 +178,11 @@ impl Client {
         self.conditions.messages.as_ref().is_some_and(|messages| !messages.steps.is_empty())
     }
 
+    /// Whether any of those messages belong to no write. Their nodes are found when they are released.
+    pub(crate) fn has_unreleased_messages(&self) -> bool {
+        self.conditions.messages.as_ref().is_some_and(|messages| messages.bytes > 0)
+    }
+
     /// Whether requests that have run on this node have messages that follow the forwarded request with this `index`.
     pub(crate) fn has_steps_after(&self, index: usize) -> bool {
         self.conditions

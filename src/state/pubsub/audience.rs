@@ -28,9 +28,11 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The first message after so many ns without any goes to all nodes. A program may just have subscribed at one of them, without
+/// The first messages after so many ns without any go to all nodes. A program may just have subscribed at one of them, without
 /// waiting for the reply.
 const QUIET_NS: u64 = 1_000_000_000;
+/// For how long messages count as the first ones. A subscriber that has heard the start of a pipeline must hear its rest.
+const BURST_NS: u64 = QUIET_NS / 16;
 /// About how many bytes of subscriptions make one item.
 const ITEM_BYTES: usize = 64 << 10;
 
@@ -64,8 +66,9 @@ pub(crate) struct Audience {
     pub(super) order: Mutex<Sequencer>,
     /// Whether anything waits in `order`.
     pub(super) is_holding: AtomicBool,
-    /// About when a message was last published here.
+    /// About when a message was last published here, and when one has last ended a quiet time.
     published_ns: AtomicU64,
+    burst_ns: AtomicU64,
 }
 
 impl Audience {
@@ -104,14 +107,17 @@ impl Audience {
         self.neighbours.read().iter().any(|node| node.outbox.is_open() && holds(node))
     }
 
-    /// Notes that a message is published; returns whether none was for [`QUIET_NS`].
+    /// Notes that a message is published; returns whether it is among the first after [`QUIET_NS`] without any.
     fn ends_quiet(&self, now_ns: u64) -> bool {
         let quiet_ns = now_ns.saturating_sub(self.published_ns.load(Ordering::Relaxed));
         // Workers seldom write what they share.
-        if quiet_ns > QUIET_NS / 16 {
+        if quiet_ns > BURST_NS {
             self.published_ns.store(now_ns, Ordering::Relaxed);
         }
-        quiet_ns > QUIET_NS
+        if quiet_ns > QUIET_NS {
+            self.burst_ns.store(now_ns, Ordering::Relaxed);
+        }
+        now_ns.saturating_sub(self.burst_ns.load(Ordering::Relaxed)) < BURST_NS
     }
 }
 

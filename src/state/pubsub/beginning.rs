@@ -5,6 +5,10 @@
 //!
 //! A request of another node may be heard before that. Its reply then waits, as this node acknowledges the message only afterwards
 //! (`broadcast/subscriptions.rs`). Otherwise the next request could run at a node that does not know the subscriber, and leave a gap.
+//!
+//! So a message that is heard closes the gap for all that are published after its arrival. Three rules make that hold within a pipeline:
+//! a request that another node may publish for waits for that arrival (`engine/place/messages.rs`), a message that has to wait for its
+//! turn is dropped if it finds no subscriber on arrival (`delivery.rs`), and one that nobody awaits is not heard (`hub.rs`).
 
 use crate::state::sync::event_count::EventCount;
 use std::sync::Arc;

@@ -18,6 +18,7 @@ use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::events::key_in_text;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::replication::Waits;
+use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 impl State {
@@ -43,7 +44,12 @@ impl State {
             && outbox.is_none_or(|outbox| !outbox.is_open() || outbox.is_of_former_process(notice.hold));
         self.with_order(|order, deliver| {
             if order.is_new(notice) && !self.pubsub.is_empty() {
-                order.take(notice, publisher, self.cluster.now_ns(), deliver);
+                let mut notice = Cow::Borrowed(notice);
+                let may_wait = notice.hold.is_some() || !order.is_empty();
+                if may_wait && !notice.messages.iter().all(|message| self.is_wanted_now(message)) {
+                    notice.to_mut().messages.retain(|message| self.is_wanted_now(message));
+                }
+                order.take(&notice, publisher, self.cluster.now_ns(), deliver);
             }
             if let Some(publisher) = publisher.filter(|_| notice.hold.is_some()) {
                 order.check_orphan(publisher, is_gone);
@@ -54,10 +60,30 @@ impl State {
     /// Delivers the `steps` of `publisher` in their turn.
     pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[ReleasedRequest]) {
         if self.audience.is_holding.load(Ordering::Acquire) {
-            self.with_order(|order, deliver| order.release(publisher, steps, deliver));
+            self.release_steps(publisher, steps, |message| self.is_wanted_now(message));
         } else {
             steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(message));
         }
+    }
+
+    /// Releases the held notices that the `steps` of `publisher` name, with those of their own messages that are `wanted`.
+    pub(super) fn release_steps(
+        &self,
+        publisher: Publisher,
+        steps: &[ReleasedRequest],
+        wanted: impl Fn(&Message) -> bool,
+    ) {
+        let mut steps = Cow::Borrowed(steps);
+        if !steps.iter().flat_map(|step| &step.messages).all(&wanted) {
+            steps.to_mut().iter_mut().for_each(|step| step.messages.retain(&wanted));
+        }
+        self.with_order(|order, deliver| order.release(publisher, &steps, deliver));
+    }
+
+    /// Whether to keep a `message` that may have to wait for its turn. A first subscriber that comes meanwhile must not hear it, as the next ones of
+    /// its connection may not come here (`beginning.rs`). The events of a transaction stay together.
+    fn is_wanted_now(&self, message: &Message) -> bool {
+        matches!(message.cause, Cause::Event(_)) || self.pubsub.may_hear(message.kind, &message.channel)
     }
 
     /// See [`Sequencer::release_abandoned`].

@@ -96,6 +96,8 @@ impl State {
         }
         let mut onward =
             Route { made_ms: route.made_ms, abandoned_by: route.abandoned_by, ..Route::default() };
+        let has_messages =
+            matches!(&item, Item::Release(_, steps) if steps.iter().any(|step| !step.messages.is_empty()));
         let (item, is_for_all, returns) = match item {
             Item::Notice(notice) if notice.entry.is_some() => {
                 onward = Route::default();
@@ -123,6 +125,8 @@ impl State {
             // The node of a key may know of a subscription before this one does.
             unawaited.add(&self.audience.own);
             self.audience.reachable().iter().for_each(|node| unawaited.add(&node.outbox));
+            // A new subscriber at one of those must not hear its messages, as the next ones would not wait for their arrival.
+            onward.to = targets.addresses(self.cluster.me()).filter(|_| has_messages);
         }
         let lacks_it = |outbox: &&Arc<Outbox>| returns || outbox.node_or(self.cluster.me()) != origin.node;
         let others = unawaited.iter().filter(|outbox| !targets.contains(outbox));

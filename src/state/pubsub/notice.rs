@@ -110,6 +110,7 @@ pub(crate) struct Relayed {
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Route {
     /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them.
+    /// From the hub on: the nodes that its messages are for, if others get it only to release their notices.
     #[prost(message, optional, tag = "1")]
     pub(crate) to: Option<Addresses>,
     /// Whether its sender's own subscribers get it like all others. If not, they have it already.

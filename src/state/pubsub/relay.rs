@@ -114,7 +114,12 @@ impl State {
             // A release may outlive the process that has made it.
             let hold = steps.iter().find_map(|step| step.holds.first().copied());
             let generation = self.outbox_of(origin.node).map_or(0, |outbox| outbox.generation_of(hold));
-            self.deliver_steps(Publisher { node: origin.node, client, generation }, steps);
+            let publisher = Publisher { node: origin.node, client, generation };
+            if route.to.as_ref().is_none_or(|to| to.iter().any(|(node, _)| node == self.cluster.me())) {
+                self.deliver_steps(publisher, steps);
+            } else {
+                self.release_steps(publisher, steps, |_| false);
+            }
         });
     }
 

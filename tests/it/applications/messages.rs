@@ -4,6 +4,7 @@
 //! expect the right thing.
 
 mod agreement;
+mod beginning;
 mod counts;
 mod failover;
 mod fields;

@@ -1,0 +1,60 @@
+//! A subscription begins at one point of a pipeline that is under way.
+
+use shoal_testkit::{Server, Value};
+
+use super::shapes::Shape;
+use super::{CALM, Site, after, increments_and, on_redis_and_three_nodes, payload, receive, send};
+use crate::cluster::gateways::gateway;
+use crate::harness::asking::{ask, says};
+use crate::harness::cluster::Cluster;
+
+const ROUNDS: usize = 24;
+/// The length of a pipeline. Its requests take all shapes on all sets of keys.
+const MESSAGES: usize = 20;
+
+#[test]
+fn a_new_subscriber_hears_the_rest_of_a_pipeline() {
+    on_redis_and_three_nodes(
+        &[],
+        &[
+            |site| subscribe_amid_pipelines(site, site.nodes[0], site.nodes[1]),
+            |site| {
+                let _earlier = after(site.nodes[2], &["SUBSCRIBE news"]);
+                subscribe_amid_pipelines(site, site.nodes[0], site.nodes[1]);
+            },
+            |site| {
+                let _of_another_channel = after(site.nodes[1], &["SUBSCRIBE notes"]);
+                subscribe_amid_pipelines(site, site.nodes[0], site.nodes[1]);
+            },
+        ],
+    );
+}
+
+#[test]
+fn so_it_does_between_gateways() {
+    let cluster = Cluster::start_with(3, &CALM);
+    let [from, to] = [(); 2].map(|()| gateway(&cluster, &[]));
+    subscribe_amid_pipelines(&Site::of(&cluster), &from, &to);
+}
+
+/// Has a client of the server `to` subscribe again and again, each time later in a pipeline that is sent to `from`.
+fn subscribe_amid_pipelines(site: &Site, from: &Server, to: &Server) {
+    let request = |number: usize| {
+        let keys = site.key_sets()[number % 4];
+        Shape::ALL[number % 5].lines(keys, &increments_and(keys, &format!("PUBLISH news {number}")))
+    };
+    let lines = Vec::from_iter((0..MESSAGES).flat_map(request));
+    let (mut publisher, mut subscriber) = (from.connect(), to.connect());
+    for round in 0..ROUNDS {
+        send(&mut publisher, &lines);
+        (0..round).for_each(|_| assert_eq!(says(&mut subscriber, "PING"), "+PONG"));
+        ask(&mut subscriber, "SUBSCRIBE news");
+        assert!(!receive(&mut publisher, lines.len()).iter().any(Value::is_error));
+        ask(&mut publisher, "PUBLISH news end");
+        let texts = std::iter::repeat_with(|| payload(&subscriber.recv().expect("a message")));
+        let heard = Vec::from_iter(texts.take_while(|text| text != "end"));
+        let rest = (MESSAGES.saturating_sub(heard.len())..MESSAGES).map(|number| number.to_string());
+        assert_eq!(heard, Vec::from_iter(rest), "in round {round}");
+        ask(&mut subscriber, "UNSUBSCRIBE");
+    }
+}
