@@ -182,11 +182,12 @@ impl Upkeep {
             epochs().filter(|(_, now, before)| now != before).map(|(number, ..)| number).collect(),
         );
         // The successor of a silent primary answers retries at once, and does not repeat the invalidations for prefixes.
+        // A map tells only how its latest epoch began.
         if map
             .partitions
             .iter()
             .zip(&self.epochs)
-            .any(|(now, before)| now.epoch != *before && !now.was_handed_over)
+            .any(|(now, before)| now.epoch != *before && !(now.was_handed_over && now.epoch == *before + 1))
         {
             state.tracking.missed();
         }

@@ -116,7 +116,7 @@ mod long {
 
     /// The primary may have made a write whose invalidation it has not sent.
     #[test]
-    fn a_client_that_tracks_prefixes_drops_its_keys_before_a_successor_answers() {
+    fn a_client_that_tracks_prefixes_drops_its_keys_when_a_successor_answers() {
         let cluster = Cluster::start(3);
         let gateway = gateway(&cluster, &["--workers", "2"]);
         let mut client = Client::connect_resp(gateway.resp_addr(), 3).expect("a connection");
