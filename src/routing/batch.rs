@@ -449,6 +449,7 @@ impl<'a> Batch<'a> {
         if self.answered.cut.is_none()
             && request.validation.is_some()
             && !validation::passes(request, report, cluster.now_ns() - self.since_ns)
+            && !validation::is_one_key(request, report, answer)
         {
             // Locks take more CPU time than a few further rounds. But each round sends all the rest again. A second one mostly
             // succeeds, as the first look at a key may be what confirms its last change.

@@ -1,6 +1,6 @@
 //! Commands on whole databases: list keys, count them, delete or swap databases.
 //!
-//! SCAN and RANDOMKEY visit one partition after another. The upper 32 bits of a SCAN cursor are the
+//! SCAN visits one partition after another. The upper 32 bits of its cursor are the
 //! number of the partition, the lower 32 bits the cursor within it. Every key that is present during the
 //! whole scan is therefore returned exactly once, even if tables grow meanwhile. If a pattern can match only
 //! keys of one slot, only the partition of that slot is searched. Warm mode adds keys: see `upstream.rs`.
@@ -110,6 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         })
         .in_proxy(InProxy::Passed)
         .spread(Spread::Partitions(Merge::Random))
+        .flags(flags([flag::READONLY, flag::WHOLE, flag::ATOMIC]))
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
         .doc("1.0.0", "", "Returns a random key name from the database."),
     row("scan", -2, scan_)
@@ -527,17 +528,17 @@ fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
     let (db, due_ms) = (cx.keys.db, cx.keys.due_ms);
     let mut rng = fastrand::Rng::new();
     let upstream = Listed::of(cx, query(cx.state, db, Extent::Sample, None))?;
+    let (mut lens, mut missing) = ([0; PARTITIONS], Vec::new());
+    cx.keys.each_partition(|number, partition| {
+        lens[usize::from(number)] = partition.dbs[db].key_count();
+        missing.extend(upstream.missing_in(number, partition));
+    });
     loop {
         // A partition is chosen with a probability equal to its share of all keys, so all keys are equally
         // likely.
-        let (mut lens, mut missing) = ([0; PARTITIONS], Vec::new());
-        cx.keys.each_partition(|number, partition| {
-            lens[usize::from(number)] = partition.dbs[db].key_count();
-            missing.extend(upstream.missing_in(number, partition));
-        });
         let mut left = match lens.iter().sum() {
             // A sample does not tell how many keys are only upstream, so they get half of the turns.
-            all if let Some(key) = rng.choice(missing).filter(|_| all == 0 || rng.bool()) => {
+            all if let Some(key) = rng.choice(&missing).filter(|_| all == 0 || rng.bool()) => {
                 cx.out.bulk(key);
                 return Ok(());
             }
@@ -559,15 +560,17 @@ fn randomkey(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
             chosen = entry.map(|entry| (entry.key().to_vec(), entry.is_expired(due_ms)));
         });
         match chosen {
-            Some((key, true)) if cx.keys.may_expire() => cx.keys.reap(number, &key),
+            Some((key, true)) if cx.keys.may_expire() => {
+                cx.keys.reap(number, &key);
+                lens[usize::from(number)] -= 1;
+            }
             // An expired key that must not be removed yet is returned too; the alternative would be to retry
             // until it is removed.
             Some((key, _)) => {
                 cx.out.bulk(&key);
                 return Ok(());
             }
-            // The partition has lost its keys since.
-            None => {}
+            None => lens[usize::from(number)] = 0,
         }
     }
 }

@@ -11,13 +11,13 @@ impl Keys<'_> {
     pub(in crate::engine) fn unchanged(&self) -> Unchanged {
         let (mut count, mut since_ns) = (0, 0);
         let mut add = |at: usize, hash: Option<u32>| {
-            count += 1;
             let partition = &self.held[at].1;
             // A read of whole partitions has not waited for ordered transactions, nor for blocked clients, whose elements count as popped.
+            // It does not count such a partition, and so is incomplete.
             let is_behind =
                 hash.is_none() && (partition.is_in_use(Mode::OrderedRead) || partition.promises.exist());
-            let unchanged = partition.unchanged_since_ns(hash).filter(|_| !is_behind);
-            since_ns = unchanged.unwrap_or(u64::MAX).max(since_ns);
+            count += usize::from(!is_behind);
+            since_ns = partition.unchanged_since_ns(hash).unwrap_or(u64::MAX).max(since_ns);
         };
         if self.routed.is_empty() {
             (0..self.held.len()).filter(|at| self.covers(self.held[*at].0)).for_each(|at| add(at, None));

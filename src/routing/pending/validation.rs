@@ -10,9 +10,10 @@ use super::PendingRequest;
 use crate::engine::client::Client;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Forwarded, Validation};
-use crate::engine::record::report::{self, Report};
+use crate::engine::record::report::{self, Report, Unchanged};
 use crate::engine::settle::unconfirmed::Cut;
 use crate::engine::table;
+use crate::engine::table::command::Merge;
 use crate::routing::outcome::Failure;
 use crate::routing::unserved_error;
 use crate::state::State;
@@ -48,11 +49,24 @@ pub(in crate::routing) fn begin(state: &State, client: &mut Client) -> bool {
 pub(in crate::routing) fn passes(request: &Forwarded, report: &Report, elapsed_ns: u64) -> bool {
     let Some(validation) = request.validation else { return true };
     let unchanged = report.unchanged();
-    let is_complete = match validation {
+    is_complete(validation, unchanged) && unchanged.for_ns > with_margin(elapsed_ns)
+}
+
+/// Whether all that a read has covered is counted as `unchanged`, for however short a time.
+#[inline]
+fn is_complete(validation: Validation, unchanged: Unchanged) -> bool {
+    match validation {
         Validation::Followed => unchanged.count > 0,
         Validation::Atomic(count) => unchanged.count == count.get() as usize,
-    };
-    is_complete && unchanged.for_ns > with_margin(elapsed_ns)
+    }
+}
+
+/// Whether `answer` is a key that RANDOMKEY has found. Changes of other keys do not matter then, and the request ends its batch. Only a nil
+/// has to hold in all partitions at once.
+pub(in crate::routing) fn is_one_key(request: &Forwarded, report: &Report, answer: &[u8]) -> bool {
+    request.merge == Merge::Random
+        && matches!(answer, [b'$', b'0'..=b'9', ..])
+        && request.validation.is_none_or(|validation| is_complete(validation, report.unchanged()))
 }
 
 /// Where a batch has to be cut for the `answer` to its `request` at `place`, which has not [passed](passes). The rest

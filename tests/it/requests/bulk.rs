@@ -160,6 +160,38 @@ fn a_tagged_key_is_listed_once_while_it_is_renamed() {
 }
 
 #[test]
+fn randomkey_finds_the_only_key_while_it_is_renamed() {
+    let (cluster, server) = (Cluster::start_with(3, &DIRECTIVES), node(&["--workers", "3"]));
+    for (writer, reader) in [(&cluster.nodes[0], &cluster.nodes[2]), (&server, &server)] {
+        let mut clients = Vec::from_iter((0..6).map(|_| reader.connect()));
+        reply_to(&mut clients[0], "SET job0 1");
+        beside(
+            &[writer],
+            |number| format!("RENAME job{number} job{}", number + 1),
+            || {
+                for client in &mut clients {
+                    let key = reply_to(client, "RANDOMKEY");
+                    assert!(key.text().is_some_and(|key| key.starts_with(b"job")), "{key}");
+                }
+            },
+        );
+    }
+}
+
+#[test]
+fn randomkey_takes_no_locks_while_it_finds_keys() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let mut client = cluster.nodes[2].connect();
+    reply_to(&mut client, &format!("MSET {}", keys(" 1")));
+    beside(
+        &[&cluster.nodes[0]],
+        |number| format!("INCR part{}", number % KEYS),
+        || assert!(reply_to(&mut client, "RANDOMKEY").text().is_some_and(|key| key.starts_with(b"part"))),
+    );
+    assert_eq!(info(&mut client, "shoal_reads_repeated"), 0);
+}
+
+#[test]
 fn several_workers_list_a_key_once_while_it_is_renamed() {
     let server = node(&["--workers", "3"]);
     let mut clients = Vec::from_iter((0..6).map(|_| server.connect()));

@@ -104,6 +104,7 @@ fn no_request_sees_or_takes_a_job_that_was_pushed_for_a_blocked_client() {
         "EVAL \"return redis.call('LPOP', KEYS[1])\" 1 @",
         "EVAL \"return redis.call('LPOP', ARGV[1])\" 1 {@}other @",
         "DBSIZE",
+        "RANDOMKEY",
         "FLUSHDB",
     ] {
         site.compare("PING", "BLPOP @ 0", "RPUSH @ job", then);
