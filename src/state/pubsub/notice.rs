@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// About what a name, a key or a message takes in memory beyond its bytes.
 pub(super) const OVERHEAD_BYTES: usize = 96;
@@ -109,7 +110,7 @@ pub(crate) struct Relayed {
 /// How an item gets from an uplink to the subscribers. Nodes of 0.4.0 neither write nor read this.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Route {
-    /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them.
+    /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them, and it may add some.
     /// From the hub on: the nodes that its messages are for, if others get it only to release their notices.
     #[prost(message, optional, tag = "1")]
     pub(crate) to: Option<Addresses>,
@@ -125,6 +126,10 @@ pub(crate) struct Route {
     /// Set in a release that a subscribers' node makes, as this connection has not.
     #[prost(message, optional, tag = "5")]
     pub(crate) abandoned_by: Option<Absentee>,
+    /// Set in an item that is sent to a hub again. Newer subscribers must not get it: its request may have been answered, and the
+    /// others may have heard it at another place.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_repeat: bool,
 }
 
 /// Some nodes.
@@ -258,10 +263,9 @@ pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
         _ => &[],
     });
     let dbs = Vec::from_iter(changes.map(|change| change.db));
-    let routes = parcels.iter().map(|(_, parcel)| &parcel.route);
-    let has_any = routes.clone().any(|route| *route != Route::default());
-    let fields =
-        Fields { routes: if has_any { routes.cloned().collect() } else { Vec::new() }, knows_hub: true };
+    let has_any = parcels.iter().any(|(_, parcel)| parcel.route != Route::default());
+    let routes = parcels.iter().map(|(_, parcel)| parcel.present_route());
+    let fields = Fields { routes: if has_any { routes.collect() } else { Vec::new() }, knows_hub: true };
     crate::state::transaction::encode(&(items, dbs, Numbered(fields)))
 }
 
@@ -344,6 +348,7 @@ pub(crate) struct Parcel {
     pub(crate) item: Item,
     pub(crate) route: Route,
     pub(crate) bytes: usize,
+    is_repeat: AtomicBool,
     /// The event of an eviction must not cause the next one.
     _aside: Mutex<Aside>,
 }
@@ -356,7 +361,17 @@ impl Parcel {
     pub(crate) fn routed(item: Item, route: Route) -> Arc<Parcel> {
         let (bytes, aside) = (item.bytes(), Aside::default());
         aside.set(bytes);
-        Arc::new(Parcel { item, route, bytes, _aside: Mutex::new(aside) })
+        Arc::new(Parcel { item, route, bytes, is_repeat: AtomicBool::new(false), _aside: Mutex::new(aside) })
+    }
+
+    /// Notes that a hub may have had it.
+    pub(crate) fn note_repeat(&self) {
+        self.is_repeat.store(true, Ordering::Release);
+    }
+
+    /// Its route, as it is sent now.
+    pub(crate) fn present_route(&self) -> Route {
+        Route { is_repeat: self.is_repeat.load(Ordering::Acquire), ..self.route.clone() }
     }
 }
 

@@ -1,9 +1,13 @@
-//! A subscription begins at one point of a pipeline that is under way.
+//! A subscription begins at one point of the messages that are under way.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use shoal_testkit::{Server, Value};
 
 use super::shapes::Shape;
-use super::{CALM, Site, after, increments_and, on_redis_and_three_nodes, payload, receive, send};
+use super::{
+    CALM, Site, after, exchange, hear, increments_and, on_redis_and_three_nodes, payload, receive, send,
+};
 use crate::cluster::gateways::gateway;
 use crate::harness::asking::{ask, says};
 use crate::harness::cluster::Cluster;
@@ -35,6 +39,38 @@ fn so_it_does_between_gateways() {
     let cluster = Cluster::start_with(3, &CALM);
     let [from, to] = [(); 2].map(|()| gateway(&cluster, &[]));
     subscribe_amid_pipelines(&Site::of(&cluster), &from, &to);
+}
+
+/// Each request has one partition, and none is in a pipeline, so no notice is held.
+#[test]
+fn a_new_subscriber_misses_nothing_between_the_messages_of_several_publishers() {
+    let cluster = Cluster::start_with(3, &CALM);
+    let (site, gateway) = (Site::of(&cluster), gateway(&cluster, &[]));
+    let servers = [site.nodes[0], site.nodes[1], site.nodes[2], &gateway];
+    let mut standing = after(site.nodes[1], &["SUBSCRIBE news"]);
+    let is_done = &AtomicBool::new(false);
+    let parts = std::thread::scope(|scope| {
+        for (at, server) in servers.iter().enumerate() {
+            let (mut publisher, keys) = (server.connect(), site.key_sets()[at % 2]);
+            scope.spawn(move || {
+                for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                    let lines = Shape::ALL[number % 5].lines(keys, &[format!("PUBLISH news {at}:{number}")]);
+                    assert!(!exchange(&mut publisher, &lines).iter().any(Value::is_error));
+                }
+            });
+        }
+        let listen = |round: usize| hear(&mut after(servers[round % 4], &["SUBSCRIBE news"]), MESSAGES);
+        let parts = scope.spawn(move || Vec::from_iter((0..8 * ROUNDS).map(listen))).join();
+        is_done.store(true, Ordering::Relaxed);
+        parts.expect("all have heard messages")
+    });
+    ask(&mut gateway.connect(), "PUBLISH news end");
+    let texts = std::iter::repeat_with(|| payload(&standing.recv().expect("a message")));
+    let all = Vec::from_iter(texts.take_while(|text| text != "end"));
+    for (round, part) in parts.iter().enumerate() {
+        let first = all.iter().position(|text| *text == part[0]).expect("all hear it");
+        assert_eq!(*part, all[first..][..MESSAGES], "in round {round}");
+    }
 }
 
 /// Has a client of the server `to` subscribe again and again, each time later in a pipeline that is sent to `from`.
