@@ -126,24 +126,20 @@ fn a_pause_holds_neither_its_own_transaction_nor_what_precedes_it() {
     assert_eq!(figure(node, "paused_timeout_milliseconds"), 0);
 }
 
-/// Sends `request`, and returns its connection once it has locked `key`. Also returns one that waits to read the key.
-fn with_lock(node: &Server, request: &[&str], key: &str) -> [Client; 2] {
-    let (mut runner, mut reader) = (node.connect(), node.connect());
-    runner.send(request).expect("sent");
-    eventually("the key is locked", || {
-        reader.send(&["GET", key]).expect("sent");
-        reader.recv_within(Duration::from_millis(500)).expect("a connection").is_none()
-    });
-    [runner, reader]
-}
-
 #[test]
 fn a_pause_undoes_a_transaction_that_has_written_and_goes_on_reading() {
     let cluster = Cluster::start_with(2, &[&PATIENT[..], &["--busy-reply-threshold", "0"]].concat());
     let [near, far] = [0, 1].map(|at| key_at(&cluster.nodes[at], "key"));
     let script = "local key = '{' .. ARGV[1] .. '}' \
         for n = redis.call('INCR', ARGV[1]), 1e12 do if redis.call('GET', key .. n) then return end end";
-    let [_runner, mut reader] = with_lock(&cluster.nodes[0], &["EVAL", script, "1", &near, &far], &far);
+    // The reader is at the key's primary, as a replica may answer with the old value until the commit.
+    let [mut runner, mut reader] = [0, 1].map(|at| cluster.nodes[at].connect());
+    runner.send(&["EVAL", script, "1", &near, &far]).expect("sent");
+    eventually("the key is locked", || {
+        assert_eq!(runner.recv_within(Duration::from_millis(1)).expect("a connection"), None);
+        reader.send(&["GET", &far]).expect("sent");
+        reader.recv_within(Duration::from_millis(500)).expect("a connection").is_none()
+    });
     assert_eq!(ask_node(&cluster.nodes[1], "CLIENT PAUSE 600000 WRITE"), "+OK");
     assert_eq!(next(&mut reader), "nil");
 }
