@@ -126,8 +126,8 @@ pub(crate) struct Route {
     /// Set in a release that a subscribers' node makes, as this connection has not.
     #[prost(message, optional, tag = "5")]
     pub(crate) abandoned_by: Option<Absentee>,
-    /// Set in an item that is sent to a hub again. Newer subscribers must not get it: its request may have been answered, and the
-    /// others may have heard it at another place.
+    /// Set in an item that is sent to a hub again. The hub adds no nodes to those that it names: its request may have been answered, and
+    /// the others may have heard it at another place.
     #[prost(bool, tag = "6")]
     pub(crate) is_repeat: bool,
 }
