@@ -428,7 +428,6 @@ mod long {
         let script = "for i = 1, ARGV[1] do redis.call('PUBLISH', 'news', string.rep('x', 70000)) end";
         // One long script, and a pipeline of short ones.
         for (messages, scripts) in [("300", 1), ("3", 100)] {
-            // What is left of an earlier crowd could make the scripts wait for memory.
             let gateway = &capped_gateway(&cluster);
             let before_mb = used_mb(gateway);
             let request = encode(&["EVAL", script, "0", messages]).repeat(scripts);
@@ -436,17 +435,20 @@ mod long {
 
             members.iter().for_each(|member| signal(member, "STOP"));
             publisher.send_raw(&request).unwrap();
-            let mut shown = [0; 4];
-            eventually_within(PATIENCE, "the copy of 20 MB of messages counts already", || {
+            let mut earlier = 0;
+            eventually_within(PATIENCE, "the copy of the messages counts already", || {
+                // Slow scripts end their connection's turn, and the rest of the pipeline then waits.
+                let stats = text(&watcher.line("INFO commandstats").unwrap());
+                let calls = stats.split_once("cmdstat_publish:calls=").and_then(|(_, it)| it.split_once(','));
+                let published = calls.map_or(0, |(calls, _)| calls.parse::<usize>().unwrap());
                 let [used, kept, most, limit] =
                     ["used_memory", "request_memory_used", "request_memory_limit", "memory_limit"]
                         .map(|name| figure(&mut watcher, name));
-                let figures = [used, kept, most, limit].map(|bytes| bytes >> 20);
-                if std::mem::replace(&mut shown, figures) != figures {
-                    println!("after {before_mb} MB, used, kept, allowed and the limit are {figures:?} MB");
-                }
                 // A request may take a third of what is left.
-                (used + kept) >> 20 >= before_mb + 40 && used + kept + 3 * most <= limit
+                std::mem::replace(&mut earlier, published) == published
+                    && published >= messages.parse().unwrap()
+                    && used + kept >= (before_mb << 20) + 2 * published * 70000
+                    && used + kept + 3 * most <= limit
             });
             members.iter().for_each(|member| signal(member, "CONT"));
             for _ in 0..scripts {
