@@ -75,7 +75,8 @@ impl Admission {
 
     fn advance(&self) {
         let cluster = &self.worker.state.cluster;
-        self.window.borrow_mut().advance(cluster.now_ns(), cluster.stretched_ns(PERIOD_NS));
+        let lag_ns = || cluster.busy.lag_ns();
+        self.window.borrow_mut().advance(cluster.now_ns(), cluster.stretched_ns(PERIOD_NS), lag_ns);
     }
 
     /// Admits those that wait, as far as there is room.

@@ -1,7 +1,8 @@
 //! How much work a worker may have unanswered: about as much as it has finished in the last period. Pure.
 //!
 //! By Little's law, requests then take about one period however many clients send them. While they take less, the window grows.
-//! Work counts for two periods at most, so requests that wait for a missing node cannot hold up the others for long.
+//! Old work stops counting, so requests that wait for a missing node cannot hold up the others for long. But while any worker lags, it is
+//! probably just slow. More would then come in than is finished, and transactions cost the more, the more of them wait for each other.
 
 /// The least size of the window, in the units of [`weigh`]: some 4,000 small reads.
 const MIN_SIZE: u64 = 32 << 10;
@@ -19,6 +20,8 @@ const LINES_PER_TEXT_LINE: usize = 4;
 const TRANSACTION_FACTOR: u32 = 4;
 /// For how many periods the window stays small after a client has timed out.
 const SHEDDING_PERIODS: u32 = 16;
+/// Work counts for two periods, or for up to so many times the lag: a transaction needs many turns at each node.
+const TURNS_PER_WORK: u64 = 32;
 
 /// Estimates the work in `input` by the lines in its last `read` bytes. `None` if it is negligible.
 #[inline]
@@ -54,20 +57,27 @@ pub(super) struct Window {
     /// The number of the present period, and when it began.
     period: u32,
     began_ns: u64,
-    /// The unanswered work that was admitted in this period and in the last, and the work that was finished in them.
+    /// The first period whose work still counts, and when it ended.
+    first: u32,
+    first_ended_ns: u64,
+    /// The unanswered work that was admitted in this period, and in the earlier ones that count.
     open: [u64; 2],
+    /// The work that was finished in this period and in the last.
     finished: [u64; 2],
     /// For how many further periods it [sheds](Window::is_shedding).
     shedding: u32,
 }
 
 impl Window {
-    /// Begins a new period if the present one has lasted `period_ns`.
-    pub(super) fn advance(&mut self, now_ns: u64, period_ns: u64) {
+    /// Begins a new period if the present one has lasted `period_ns`. `lag_ns` tells how long a task waits for its turn.
+    pub(super) fn advance(&mut self, now_ns: u64, period_ns: u64, lag_ns: impl FnOnce() -> u64) {
         if now_ns.saturating_sub(self.began_ns) >= period_ns {
+            if now_ns.saturating_sub(self.first_ended_ns) >= TURNS_PER_WORK * lag_ns() {
+                (self.first, self.first_ended_ns, self.open[1]) = (self.period, now_ns, 0);
+            }
             self.period = self.period.wrapping_add(1);
             self.began_ns = now_ns;
-            self.open = [0, self.open[0]];
+            self.open = [0, self.open[0] + self.open[1]];
             self.finished = [0, self.finished[0]];
             self.shedding = self.shedding.saturating_sub(1);
         }
@@ -92,8 +102,9 @@ impl Window {
 
     /// Makes room without counting the work as finished.
     pub(super) fn give_back(&mut self, credit: Credit) {
-        if let Some(open) = self.open.get_mut(self.period.wrapping_sub(credit.period) as usize) {
-            *open -= u64::from(credit.weight);
+        let age = self.period.wrapping_sub(credit.period);
+        if age <= self.period.wrapping_sub(self.first) {
+            self.open[usize::from(age > 0)] -= u64::from(credit.weight);
         }
     }
 
@@ -127,12 +138,26 @@ mod tests {
         window.note_timeout();
         let stuck = fill(&mut window);
         assert_eq!(stuck.len(), 128);
-        window.advance(10, 10);
+        window.advance(10, 10, || 0);
         assert!(!window.has_room());
-        window.advance(20, 10);
+        window.advance(20, 10, || 0);
         assert_eq!(fill(&mut window).len(), 9);
         window.finish(stuck[0]);
         assert!(!window.has_room(), "it has stopped counting already");
+    }
+
+    #[test]
+    fn work_counts_for_longer_while_the_worker_lags() {
+        let mut window = Window::default();
+        let slow = fill(&mut window);
+        for period in 1..TURNS_PER_WORK {
+            window.advance(10 * period, 10, || 10);
+            assert!(!window.has_room());
+        }
+        window.give_back(slow[0]);
+        assert_eq!(fill(&mut window).len(), 1);
+        window.advance(10 * TURNS_PER_WORK, 10, || 10);
+        assert_eq!(fill(&mut window).len(), 31, "only the last one still counts");
     }
 
     #[test]
