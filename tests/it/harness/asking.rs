@@ -45,3 +45,11 @@ pub fn ask_node(node: &Server, line: &str) -> String {
 pub fn node_text(node: &Server, line: &str) -> String {
     reply_text(&mut node.connect(), line)
 }
+
+/// How often the client's node has counted `command`.
+#[track_caller]
+pub fn calls(client: &mut Client, command: &str) -> usize {
+    let stats = reply_text(client, "INFO commandstats");
+    let rest = stats.split_once(&format!("cmdstat_{command}:calls="));
+    rest.map_or(0, |(_, rest)| rest.split(',').next().and_then(|calls| calls.parse().ok()).expect("a count"))
+}

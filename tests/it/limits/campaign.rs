@@ -4,6 +4,7 @@
 use super::crowds::{ask_and_stall, ask_at_once};
 use super::requests::{self, Known, Requests, Words, words};
 use super::{capped, capped_cluster, figure};
+use crate::harness::asking::calls;
 use crate::harness::cluster::{Cluster, signal};
 use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{eventually_within, text};
@@ -438,9 +439,7 @@ mod long {
             let mut earlier = 0;
             eventually_within(PATIENCE, "the copy of the messages counts already", || {
                 // Slow scripts end their connection's turn, and the rest of the pipeline then waits.
-                let stats = text(&watcher.line("INFO commandstats").unwrap());
-                let calls = stats.split_once("cmdstat_publish:calls=").and_then(|(_, it)| it.split_once(','));
-                let published = calls.map_or(0, |(calls, _)| calls.parse::<usize>().unwrap());
+                let published = calls(&mut watcher, "publish");
                 let [used, kept, most, limit] =
                     ["used_memory", "request_memory_used", "request_memory_limit", "memory_limit"]
                         .map(|name| figure(&mut watcher, name));

@@ -6,7 +6,7 @@ use shoal_testkit::Server;
 
 use super::load::{Kind, Load};
 use super::{heated, order, three};
-use crate::harness::asking::says;
+use crate::harness::asking::{calls, says};
 use crate::harness::text;
 
 #[test]
@@ -113,15 +113,9 @@ fn messages_events_and_statistics_come_once() {
         [("eval", scripts), ("publish", scripts), ("incrby", 2 * scripts), ("incr", 4 * multis)]
     {
         assert_eq!(
-            cluster.nodes.iter().map(|node| calls(node, command)).sum::<usize>(),
+            cluster.nodes.iter().map(|node| calls(&mut node.connect(), command)).sum::<usize>(),
             expected,
             "{command}"
         );
     }
-}
-
-fn calls(node: &Server, command: &str) -> usize {
-    let stats = text(&node.connect().line("INFO commandstats").expect("a reply"));
-    let rest = stats.split_once(&format!("cmdstat_{command}:calls="));
-    rest.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok()).unwrap_or(0)
 }
