@@ -230,7 +230,8 @@ fn settle(w: &mut World, within_ms: u64) -> u64 {
             }
         }
         // At their usual pace, clients would take minutes of processor time until the operator comes.
-        w.slowness = if (BRISK_MS..GIVES_UP_MS).contains(&excused) && calm == 0 { 50 } else { 1 };
+        // A request for an unserved partition keeps trying for ten seconds, so the pauses have to be longer than that.
+        w.slowness = if (BRISK_MS..GIVES_UP_MS).contains(&excused) && calm == 0 { 1000 } else { 1 };
         if calm == 5 {
             return waited;
         }
@@ -396,7 +397,7 @@ fn one_seed_gives_one_run() {
             .map(|workload| Setting::with_workload(1, workload));
     for setting in (1..=3)
         .map(Setting::of)
-        .chain([Setting::with_accounts(1), Setting::with_hot_keys(1)])
+        .chain([Setting::with_accounts(2), Setting::with_hot_keys(1)])
         .chain(with_workloads)
     {
         let seed = setting.seed;
