@@ -6,6 +6,7 @@
 pub(crate) mod announced;
 pub(crate) mod awaited;
 pub(crate) mod clients;
+mod coverage;
 pub(crate) mod gateways;
 pub(crate) mod gathering;
 pub(crate) mod import;

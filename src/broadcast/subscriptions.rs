@@ -3,7 +3,7 @@
 //! A node opens a link for this to each member that is up, and sends on that. A member that is down, as while it loads its files,
 //! is reached by the link that it has opened itself. So is a gateway. Each batch of items is a request, whose answer acknowledges it.
 
-use crate::cluster::gateways::{self, is_gateway};
+use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::{CallError, Frame, Reply, Sender};
 use crate::process::until_due;
 use crate::state::State;
@@ -30,8 +30,6 @@ use tokio::time::{sleep, timeout};
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often silent nodes and overdue notices are looked for. Replies wait for a silent gateway, so it is twice as often beside those.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the acknowledgement of a message waits at most for new subscriptions. A silent member must not make a gateway seem silent too.
-const BEGINNING_TIMEOUT: Duration = Duration::from_nanos(gateways::LEASE_NS / 2);
 /// No further batch is sent while so many bytes are unacknowledged.
 const WINDOW_BYTES: usize = 4 << 20;
 
@@ -41,6 +39,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut served: Vec<(Arc<Neighbour>, [JoinHandle<()>; 2])> = Vec::new();
     spawn_local(deliver_own(Arc::clone(state)));
     spawn_local(super::uplink::run(Rc::clone(&worker)));
+    spawn_local(super::coverage::run(Rc::clone(&worker)));
+    spawn_local(super::coverage::answer(Rc::clone(&worker)));
     loop {
         let (map, wishes) = (state.cluster.map(), state.audience.wishes.get());
         let neighbours = upkeep.look(state, &map);
@@ -77,18 +77,8 @@ async fn deliver_own(state: Arc<State>) {
     loop {
         let batch = poll_fn(|task| outbox.poll_batch(task)).await;
         batch.items.iter().for_each(|(_, parcel)| state.deliver_own(parcel));
-        if batch.items.iter().any(|(_, parcel)| parcel.item.has_messages()) {
-            before_acknowledging(&state).await;
-        }
         outbox.acknowledge(batch.last);
         tokio::task::yield_now().await;
-    }
-}
-
-/// Waits until all nodes know the subscribers that may have heard a message (`state/pubsub/beginning.rs`).
-async fn before_acknowledging(state: &State) {
-    if state.audience.beginnings.are_on_their_way() {
-        let _ = timeout(state.cluster.stretched(BEGINNING_TIMEOUT), told(state)).await;
     }
 }
 
@@ -188,16 +178,8 @@ pub(crate) fn take(state: &Arc<State>, sender: &Sender, frame: &Frame, opener: O
     };
     match notice::decode_items(&frame.payload) {
         Ok(items) => {
-            let has_messages = items.all.iter().any(|(_, item, _)| item.has_messages());
             node.receive(state, peer.incarnation, items);
-            if !has_messages || !state.audience.beginnings.are_on_their_way() {
-                return sender.reply(frame.id, &[]);
-            }
-            let (state, sender, id) = (Arc::clone(state), sender.clone(), frame.id);
-            spawn_local(async move {
-                before_acknowledging(&state).await;
-                sender.reply(id, &[]);
-            });
+            sender.reply(frame.id, &[]);
         }
         Err(_) => sender.refuse(frame.id, NOT_UNDERSTOOD),
     }

@@ -7,7 +7,7 @@ use super::subscriptions::{RETRY_DELAY, send_on};
 use crate::cluster::link::{Frame, Sender};
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::pubsub::hub::{self, Passage, Uplinked};
+use crate::state::pubsub::hub::{self, Dispatch, Passage};
 use crate::state::pubsub::notice::{self, Item, Origin};
 use crate::state::pubsub::outbox::Batch;
 use crate::state::replication::Waits;
@@ -35,7 +35,6 @@ pub(super) async fn run(worker: Rc<Worker>) {
     // The version of the map under which the hub has last failed.
     let mut failed_under = None;
     loop {
-        uplink.note_repeats();
         uplink.rewind();
         // Most nodes never need a link to the hub.
         drop(poll_fn(|task| uplink.poll_batch(task)).await);
@@ -109,18 +108,18 @@ async fn pass_on_own(worker: &Worker, way: Way, has_changed: impl Fn() -> bool) 
             if has_changed() {
                 return;
             }
-            let items = batch.items.iter().filter_map(|(number, parcel)| {
+            let dispatches = batch.items.iter().filter_map(|(number, parcel)| {
                 let item = match &parcel.item {
                     Item::Notice(notice) => Item::Notice(notice.clone()),
                     Item::Release(client, steps) => Item::Release(*client, steps.clone()),
                     Item::Begin { has_missed } => Item::Begin { has_missed: *has_missed },
                     _ => return None,
                 };
-                Some((state.own_origin(*number), item, parcel.present_route()))
+                state.dispatch(state.own_origin(*number), item, &parcel.route)
             });
-            let all = crate::memory::aside(|| items.collect());
+            let all = crate::memory::aside(|| dispatches.collect());
             let passage =
-                if way == Way::Direct { Some(send_directly(state, all)) } else { order(worker, all).await };
+                if way == Way::Direct { Some(send_directly(all)) } else { order(worker, all).await };
             if passage.is_none_or(|passage| passages.send((passage, batch.last)).is_err()) {
                 return;
             }
@@ -142,14 +141,14 @@ async fn pass_on_own(worker: &Worker, way: Way, has_changed: impl Fn() -> bool) 
     }
 }
 
-fn send_directly(state: &State, all: Vec<Uplinked>) -> Passage {
+fn send_directly(all: Vec<Dispatch>) -> Passage {
     let mut passage = Passage::default();
-    state.dispatch(all).iter().for_each(|one| one.send(&Waits::default(), &mut passage.arrivals));
+    all.iter().for_each(|one| one.send(&Waits::default(), &mut passage.arrivals));
     passage
 }
 
 /// Passes `all` these items on as the hub; `None` if this node is not that.
-async fn order(worker: &Worker, all: Vec<Uplinked>) -> Option<Passage> {
+async fn order(worker: &Worker, all: Vec<Dispatch>) -> Option<Passage> {
     let state = &*worker.state;
     loop {
         let number = hub::partition(&state.cluster.local_map())?;
@@ -168,9 +167,9 @@ async fn order(worker: &Worker, all: Vec<Uplinked>) -> Option<Passage> {
         }
         if !partition.is_led() {
             drop(partition);
-            return waits_for_disk(state).then(|| send_directly(state, all));
+            return waits_for_disk(state).then(|| send_directly(all));
         }
-        return Some(partition.replication.as_mut()?.pass_on(state, number, state.dispatch(all)));
+        return Some(partition.replication.as_mut()?.pass_on(state, number, all));
     }
 }
 
@@ -211,8 +210,10 @@ async fn pass_on(worker: &Worker, sender: &Sender, frame: &Frame) -> Option<Pass
     if !state.may_relay() {
         return None;
     }
-    let origin = |number| Origin { node: peer.node, process: peer.incarnation, number };
-    let all = items.all.into_iter().map(|(number, item, route)| (origin(number), item, route)).collect();
+    let dispatches = items.all.into_iter().filter_map(|(number, item, route)| {
+        state.dispatch(Origin { node: peer.node, process: peer.incarnation, number }, item, &route)
+    });
+    let all = dispatches.collect();
     // A gateway of 0.4.0 sends its items to any member.
-    if items.knows_hub { order(worker, all).await } else { Some(send_directly(state, all)) }
+    if items.knows_hub { order(worker, all).await } else { Some(send_directly(all)) }
 }

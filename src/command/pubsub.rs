@@ -270,18 +270,29 @@ pub(crate) fn grant_for_subscribing(state: &State, kind: Kind, names: Args) -> R
 
 /// Subscribes a connection at this node, and confirms that.
 pub(crate) fn subscribe_to(state: &State, client: &mut Client, kind: Kind, names: Args, out: &mut Output) {
-    for name in names {
-        if client.subscriptions.insert(kind, name) {
-            state.pubsub.subscribe(kind, name, &client.shared);
+    state.between_messages(|last_due| {
+        for name in names {
+            if client.subscriptions.insert(kind, name) {
+                state.pubsub.subscribe(kind, name, &client.shared, last_due);
+            }
+            confirm(out, words(kind).0, Some(name), client.subscriptions.counted_with(kind));
         }
-        confirm(out, words(kind).0, Some(name), client.subscriptions.counted_with(kind));
-    }
+    });
     client.note_subscriptions();
     client.note_interest(state, Interest::More);
 }
 
 fn leave(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
     messages::publish_now(cx.state, cx.client, cx.keys.take_unrecorded());
+    let state = cx.state;
+    state.between_messages(|_| unsubscribe_from(cx, kind, args));
+    cx.client.note_subscriptions();
+    cx.client.note_interest(cx.state, Interest::Less);
+    cx.client.hear_less();
+    Ok(())
+}
+
+fn unsubscribe_from(cx: &mut Cx, kind: Kind, args: Args) {
     let word = words(kind).1;
     if args.len() > 1 {
         for name in args.from(1) {
@@ -301,10 +312,6 @@ fn leave(cx: &mut Cx, kind: Kind, args: Args) -> Result<(), CmdError> {
             confirm(cx.out, word, None, others);
         }
     }
-    cx.client.note_subscriptions();
-    cx.client.note_interest(cx.state, Interest::Less);
-    cx.client.hear_less();
-    Ok(())
 }
 
 fn confirm(out: &mut Output, word: &str, name: Option<&[u8]>, count: usize) {
@@ -322,11 +329,13 @@ pub(crate) fn leave_all(state: &State, client: &mut Client) {
     if !client.shared.is_subscribed() {
         return;
     }
-    for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
-        for name in client.subscriptions.take(kind) {
-            state.pubsub.unsubscribe(kind, &name, &client.shared);
+    state.between_messages(|_| {
+        for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
+            for name in client.subscriptions.take(kind) {
+                state.pubsub.unsubscribe(kind, &name, &client.shared);
+            }
         }
-    }
+    });
     client.note_subscriptions();
     client.note_interest(state, Interest::Less);
 }

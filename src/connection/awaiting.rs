@@ -75,9 +75,6 @@ impl Connection {
         if self.flight.is_none() && self.worker.state.audience.beginnings.are_pending() {
             Box::pin(self.await_subscribers(until)).await;
         }
-        if self.flight.is_none() && !self.client.pipeline.forwarded.is_empty() {
-            self.await_releases(until).await;
-        }
         let was_resp3 = self.client.shared.resp3.load(Ordering::Relaxed);
         // Reads that are outdated, or that this node cannot confirm, are forwarded in a further round.
         loop {

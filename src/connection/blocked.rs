@@ -11,6 +11,7 @@ use crate::engine::settle::unconfirmed::Answered;
 use crate::routing;
 use crate::state::clients::{ClientShared, client_flag, limits};
 use crate::state::cluster::users::Users;
+use crate::state::pubsub::coverage::Coverage;
 use crate::state::unix_ms;
 use crate::transaction::Task;
 use crate::worker::codec::Turn;
@@ -190,7 +191,7 @@ fn pass_pushes<'a>(
             return Ending::Now;
         }
         if state.may_have_gap(shared) {
-            *gap_check = Some(Box::pin(state.rules_out_gap(shared)));
+            *gap_check = Some(Box::pin(state.rules_out_gap(shared, Coverage::Subscriptions)));
         }
     }
     match gap_check.as_mut().map(|check| check.as_mut().poll(task)) {

@@ -18,16 +18,8 @@ use tokio::time::timeout;
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Connection {
-    /// Waits until its forwarded requests [overtake no release](crate::state::State::releases_ahead), at most `until` their deadline.
-    pub(super) async fn await_releases(&self, until: Instant) {
-        let state = &self.worker.state;
-        if let Some(mut releases) = state.releases_ahead() {
-            Box::pin(patience::await_until(&state.cluster, until, poll_fn(|task| releases.poll(task)))).await;
-        }
-    }
-
     /// If its requests may be heard, waits until the subscriptions that this node has got before them have begun. That ends at the latest
-    /// with their deadline `until`, by when those subscribers have given up.
+    /// with their deadline `until`, by when those subscribers have given up. Other changes wait only briefly.
     pub(super) async fn await_subscribers(&mut self, until: Instant) {
         let (state, client) = (&self.worker.state, &mut self.client);
         let messages = client.conditions.messages.as_ref();
@@ -39,12 +31,23 @@ impl Connection {
         let may_be_heard = client.has_steps()
             || messages.is_some_and(|it| it.interest == Some(Interest::More))
             || client.pipeline.forwarded.iter().any(|request| request.may_be_heard(state));
-        let begun = async {
-            state.audience.beginnings.all_made().await;
-            subscriptions::told(state).await;
+        let may_change =
+            messages.is_some() || client.pipeline.forwarded.iter().any(|request| !request.grouping.is_read);
+        let (beginnings, has_steps) = (&state.audience.beginnings, client.has_steps());
+        let made = async {
+            // Those subscriptions may be waiting for its release, and have come after its requests.
+            if !has_steps {
+                beginnings.all_made().await;
+            }
         };
         if may_be_heard {
+            let begun = async {
+                made.await;
+                subscriptions::told(state).await;
+            };
             patience::await_until(&state.cluster, until, begun).await;
+        } else if may_change {
+            let _ = timeout(beginnings.delay(state.cluster.now_ns()), made).await;
         }
     }
 
@@ -68,7 +71,9 @@ impl Connection {
 
     /// False if the client may lack a message.
     async fn try_settle_messages(&mut self) -> bool {
-        let mut may_have_gap = self.client.conditions.messages.as_ref().is_some_and(|it| it.may_have_gap);
+        let messages = self.client.conditions.messages.as_ref();
+        let (mut may_have_gap, follows) =
+            messages.map(|it| (it.may_have_gap, it.follows)).unwrap_or_default();
         self.tell_others().await;
         let (state, client) = (&self.worker.state, &mut self.client);
         if client.tracking.is_some() && client.request.blocked.is_none() {
@@ -78,7 +83,11 @@ impl Connection {
             mail::open(state, self.worker.stats(), client, &mut self.output);
             may_have_gap |= client.conditions.messages.take().is_some_and(|it| it.may_have_gap);
         }
-        let has_all = !may_have_gap || state.rules_out_gap(&client.shared).await;
+        if let Some(place) = follows {
+            state.await_place(place).await;
+        }
+        let coverage = client.request.put_off.as_ref().map(|it| it.coverage).unwrap_or_default();
+        let has_all = !may_have_gap || state.rules_out_gap(&client.shared, coverage).await;
         if !client.shared.is_subscribed() {
             client.confirm_subscriptions();
         }

@@ -368,6 +368,7 @@ impl Connection {
         }
         self.client.request.horizon = None;
         self.client.request.put_off = None;
+        self.client.request.has_awaited_messages = false;
         if let Some(errand) = self.client.request.errand.take()
             && let Some(blocked) = &self.client.request.blocked
         {

@@ -86,7 +86,7 @@ fn forward_in_turn(
 ) -> Option<Flow> {
     let is_own = !context.client.is_peer();
     if row.command.flags.has(flag::PUBSUB) && is_own {
-        match messages::place(context, row) {
+        match messages::place(context, row, args) {
             Placement::Here => return None,
             Placement::Later => return Some(Flow::Contended),
             Placement::AsUsual => {}

@@ -66,7 +66,6 @@ impl Flight {
     /// Whether all that `client` has forwarded can go in one flight.
     pub(crate) fn takes(worker: &Worker, client: &mut Client) -> bool {
         worker.state.cluster.is_settled()
-            && worker.state.releases_ahead().is_none()
             && !worker.state.audience.beginnings.are_pending()
             && stages::is_one(&mut client.pipeline)
             && client.pipeline.forwarded.iter().all(|request| is_plain(&worker.state, request))

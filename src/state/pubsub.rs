@@ -9,7 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `audience.rs`, `remote_subscribers.rs`, `census.rs` | know the subscriptions of all nodes |
-//! | `beginning.rs` | has requests wait for new subscriptions |
+//! | `beginning.rs`, `coverage.rs` | let a subscription begin at one place of the order |
 //! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
 //! | `outbox.rs` | keeps them for a node until it has them |
 //! | `hub.rs`, `relay.rs` | pass them through one node, which gives them their order, and drop duplicates |
@@ -20,6 +20,7 @@
 pub(crate) mod audience;
 pub(crate) mod beginning;
 pub(crate) mod census;
+pub(crate) mod coverage;
 mod delivery;
 pub(crate) mod hub;
 mod listing;
@@ -55,7 +56,27 @@ pub enum Kind {
     Shard,
 }
 
-type Receivers = Vec<Arc<ClientShared>>;
+/// A client's subscription to one name.
+pub(crate) struct Subscription {
+    pub(crate) client: Arc<ClientShared>,
+    /// It hears no message up to this place (`order.rs`). These had to wait when it began, and may have been answered.
+    after: u64,
+}
+
+/// The subscriptions that do not get a message.
+#[derive(Clone, Copy)]
+struct Except {
+    /// Those of clients with any of these flags.
+    flags: u32,
+    /// The message's place, for those that begin after it.
+    place: u64,
+}
+
+impl Except {
+    const NONE: Except = Except { flags: 0, place: u64::MAX };
+}
+
+type Receivers = Vec<Subscription>;
 type Names = Vec<(Kind, Box<[u8]>)>;
 type OfPattern = (Reading, Receivers);
 
@@ -126,9 +147,12 @@ struct Message<'a> {
 
 impl Message<'_> {
     /// Sends it to those of the receivers for which it `is_meant`.
-    fn send(&mut self, to: &Receivers, is_meant: impl Fn(&ClientShared) -> bool) -> usize {
+    fn send(&mut self, to: &Receivers, except: Except, is_meant: impl Fn(&ClientShared) -> bool) -> usize {
         let mut receivers = 0;
-        for client in to.iter().filter(|client| !client.is_closed() && is_meant(client)) {
+        let clients = to.iter().filter(|it| it.after < except.place).map(|it| &it.client);
+        for client in
+            clients.filter(|client| !client.is_closed() && !client.has_flag(except.flags) && is_meant(client))
+        {
             receivers += 1;
             let resp3 = client.resp3.load(Ordering::Relaxed);
             let (slot, proto) =
@@ -153,18 +177,23 @@ fn message<'a>(words: &'a [&'a [u8]]) -> Message<'a> {
 }
 
 impl PubSub {
-    /// Subscribes `client`, which must not have this subscription yet.
-    pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
+    /// Subscribes `client`, which must not have this subscription yet, to the messages `after` that place.
+    pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>, after: u64) {
         let mut changed = self.changed.lock();
         self.of_cache_ports.fetch_add(usize::from(client.first_db() != 0), Ordering::Relaxed);
         self.of_sentinels.fetch_add(client.has_flag(client_flag::SENTINEL).into(), Ordering::Relaxed);
-        let client = Arc::clone(client);
+        let subscription = Subscription { client: Arc::clone(client), after };
         match kind {
-            Kind::Channel => self.channels.write().entry(name.into()).or_default().push(client),
-            Kind::Shard => self.shards.write().entry(name.into()).or_default().push(client),
+            Kind::Channel => self.channels.write().entry(name.into()).or_default().push(subscription),
+            Kind::Shard => self.shards.write().entry(name.into()).or_default().push(subscription),
             Kind::Pattern => {
                 let reading = Reading::of(name, false);
-                self.patterns.write().entry(name.into()).or_insert((reading, Vec::new())).1.push(client);
+                self.patterns
+                    .write()
+                    .entry(name.into())
+                    .or_insert((reading, Vec::new()))
+                    .1
+                    .push(subscription);
             }
         }
         changed.push((kind, name.into()));
@@ -186,7 +215,7 @@ impl PubSub {
     pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<ClientShared>) {
         let mut changed = self.changed.lock();
         let leave = |receivers: &mut Receivers| {
-            receivers.retain(|other| !Arc::ptr_eq(other, client));
+            receivers.retain(|other| !Arc::ptr_eq(&other.client, client));
             receivers.is_empty()
         };
         match kind {
@@ -223,12 +252,11 @@ impl PubSub {
 
     /// Sends `text` to the subscribers of the channel or shard channel `channel`, and returns their number.
     pub(crate) fn publish(&self, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
-        self.publish_except(0, kind, channel, text)
+        self.publish_except(Except::NONE, kind, channel, text)
     }
 
-    /// The same without the subscribers that have any of these `flags`.
-    fn publish_except(&self, flags: u32, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
-        let flags = flags | client_flag::SENTINEL;
+    fn publish_except(&self, except: Except, kind: Kind, channel: &[u8], text: &[u8]) -> usize {
+        let except = Except { flags: except.flags | client_flag::SENTINEL, ..except };
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
@@ -236,39 +264,39 @@ impl PubSub {
             && self.of_cache_ports.load(Ordering::Relaxed) > 0
             && let Some((db, alias)) = in_database_zero(channel)
         {
-            return self.publish_event(flags, db, channel, &alias, text);
+            return self.publish_event(except, db, channel, &alias, text);
         }
-        self.send(kind, channel, text, |client, _| !client.has_flag(flags))
+        self.send(except, kind, channel, text, |_, _| true)
     }
 
     /// Publishes an event of database `db`. The clients of a cache's port get that cache's as those of database 0, on the
     /// channel `alias`, and no others under that number.
-    fn publish_event(&self, flags: u32, db: usize, channel: &[u8], alias: &[u8], text: &[u8]) -> usize {
-        let as_zero = self
-            .send(Kind::Channel, alias, text, |client, _| client.first_db() == db && !client.has_flag(flags));
+    fn publish_event(&self, except: Except, db: usize, channel: &[u8], alias: &[u8], text: &[u8]) -> usize {
+        let as_zero = self.send(except, Kind::Channel, alias, text, |client, _| client.first_db() == db);
         if db == 0 {
             return as_zero;
         }
         as_zero
-            + self.send(Kind::Channel, channel, text, |client, pattern| {
+            + self.send(except, Kind::Channel, channel, text, |client, pattern| {
                 let has_it = client.first_db() == db
                     && pattern.is_some_and(|(pattern, reading)| reading.matches(pattern, alias));
-                !has_it && !client.has_flag(flags)
+                !has_it
             })
     }
 
     /// Publishes an event of a sentinel to the clients with these `ids`. The subscribers on `sentinel-port` get
     /// nothing else.
     pub(crate) fn announce(&self, ids: &VecSet<u64>, channel: &[u8], text: &[u8]) {
-        self.send(Kind::Channel, channel, text, |client, _| ids.contains(&client.id));
+        self.send(Except::NONE, Kind::Channel, channel, text, |client, _| ids.contains(&client.id));
     }
 
     /// The clients that get the messages of `channel`, once for each of their subscriptions that matches.
     pub(crate) fn subscribers_of(&self, channel: &[u8]) -> Vec<Arc<ClientShared>> {
-        let mut all = self.channels.read().get(channel).cloned().unwrap_or_default();
+        let client = |subscription: &Subscription| Arc::clone(&subscription.client);
+        let mut all = Vec::from_iter(self.channels.read().get(channel).into_iter().flatten().map(client));
         for (pattern, (reading, clients)) in self.patterns.read().iter() {
             if reading.matches(pattern, channel) {
-                all.extend_from_slice(clients);
+                all.extend(clients.iter().map(client));
             }
         }
         all
@@ -278,6 +306,7 @@ impl PubSub {
     #[inline]
     fn send(
         &self,
+        except: Except,
         kind: Kind,
         channel: &[u8],
         text: &[u8],
@@ -289,16 +318,17 @@ impl PubSub {
             let shards = self.shards.read();
             return shards
                 .get(channel)
-                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients, by_name));
+                .map_or(0, |clients| message(&[b"smessage", channel, text]).send(clients, except, by_name));
         }
         let mut receivers = 0;
         if let Some(clients) = self.channels.read().get(channel) {
-            receivers += message(&[b"message", channel, text]).send(clients, by_name);
+            receivers += message(&[b"message", channel, text]).send(clients, except, by_name);
         }
         for (pattern, (reading, clients)) in self.patterns.read().iter() {
             if reading.matches(pattern, channel) {
-                receivers += message(&[b"pmessage", pattern, channel, text])
-                    .send(clients, |client| is_meant(client, Some((&pattern[..], reading))));
+                receivers +=
+                    message(&[b"pmessage", pattern, channel, text])
+                        .send(clients, except, |client| is_meant(client, Some((&pattern[..], reading))));
             }
         }
         receivers
@@ -326,11 +356,11 @@ impl PubSub {
     }
 
     /// How many of these `clients` receive published messages.
-    fn count_of(&self, clients: &[Arc<ClientShared>]) -> usize {
+    fn count_of(&self, clients: &[Subscription]) -> usize {
         if self.of_sentinels.load(Ordering::Relaxed) == 0 {
             return clients.len();
         }
-        clients.iter().filter(|client| !client.has_flag(client_flag::SENTINEL)).count()
+        clients.iter().filter(|it| !it.client.has_flag(client_flag::SENTINEL)).count()
     }
 
     /// Visits the channels, shard channels or patterns that have subscribers.
@@ -343,7 +373,7 @@ impl PubSub {
     }
 
     /// Visits each channel, shard channel and pattern with its subscribers.
-    pub(crate) fn each(&self, mut visit: impl FnMut(Kind, &[u8], &[Arc<ClientShared>])) {
+    pub(crate) fn each(&self, mut visit: impl FnMut(Kind, &[u8], &[Subscription])) {
         self.channels.read().iter().for_each(|(name, clients)| visit(Kind::Channel, name, clients));
         self.shards.read().iter().for_each(|(name, clients)| visit(Kind::Shard, name, clients));
         self.patterns.read().iter().for_each(|(name, (_, clients))| visit(Kind::Pattern, name, clients));

@@ -360,9 +360,9 @@ fn before_redis(all: &[Option<Arc<Upstream>>]) -> u64 {
 impl State {
     /// Has subscribers open their mail, and so notice that their messages now go through upstream servers.
     pub(super) fn wake_subscribers(&self) {
-        self.pubsub.each(|_, _, clients| {
-            for client in clients.iter().filter(|it| self.upstreams.is_proxied_to_redis(it.db.load(Relaxed)))
-            {
+        self.pubsub.each(|_, _, subscriptions| {
+            let clients = subscriptions.iter().map(|it| &it.client);
+            for client in clients.filter(|it| self.upstreams.is_proxied_to_redis(it.db.load(Relaxed))) {
                 client.send(Mail::Push(Arc::default()));
             }
         });

@@ -9,18 +9,21 @@
 //! The coordinator and the partition both count these commands, so they agree on the uses without a message.
 
 use super::attempt::{Abort, Attempt};
+use crate::config::notify;
 use crate::engine::client::Client;
 use crate::engine::table::command::Command;
 use crate::engine::table::spec;
 use crate::ordered::VecMap;
 use crate::state::State;
 use crate::state::keyspace::partition::{Partition, PartitionSet, Sharding};
+use crate::state::pubsub::beginning::Period;
 use crate::state::pubsub::notice::{Cause, Message, Parts, Publisher, ReleasedRequest, bytes_of, use_of};
 use crate::state::pubsub::outbox::Targets;
 use crate::state::transaction::{
     Announcement, Ballot, Event, Mode, PartitionChange, TransactionId, fingerprint,
 };
 use shoal_protocol::resp::Args;
+use std::sync::Arc;
 
 /// Maximum number of keys whose events are delivered in the order of the commands. Those of further keys come in any
 /// order.
@@ -46,6 +49,8 @@ pub(super) struct Messages {
     targets: Targets,
     /// Whether this node has known all subscriptions when the attempt began.
     knows_subscriptions: bool,
+    /// Set before it first goes by the subscriptions.
+    period: Option<Arc<Period>>,
     /// The announcement that is sent with the votes.
     pub(crate) announcement: Option<Box<Announcement>>,
 }
@@ -53,6 +58,7 @@ pub(super) struct Messages {
 impl Messages {
     pub(super) fn new(state: &State) -> Messages {
         Messages {
+            period: state.notifies(notify::CHANNELS).then(|| state.audience.beginnings.period()),
             keys: state.are_events_heard().then(Vec::new),
             boundaries: has_boundaries(state).then(VecMap::new),
             knows_subscriptions: state.is_in_touch(),
@@ -104,9 +110,13 @@ impl Messages {
     /// Adds those of the `messages` that may have subscribers. Fails on a node that has just started and does not know
     /// the subscriptions yet.
     pub(super) fn publish(&mut self, state: &State, mut messages: Vec<Message>) -> Result<(), Abort> {
-        if !messages.is_empty() && !self.knows_subscriptions {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        if !self.knows_subscriptions {
             return Err(Abort::Unserved);
         }
+        self.period.get_or_insert_with(|| state.audience.beginnings.period());
         messages.retain(|message| state.find_targets(message, &mut self.targets));
         self.published.append(&mut messages);
         Ok(())

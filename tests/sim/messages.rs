@@ -5,6 +5,8 @@
 //!   or that has reached its node after its SUBSCRIBE, or that follows one of its connection which the subscriber has heard.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
 //! - All subscribers get their common messages in the same order, also across channels.
+//!
+//! Without faults, one server could have sent all that is heard: see [`check_one_server`].
 
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
@@ -24,19 +26,24 @@ const CHANNELS: [&str; 2] = ["news", "notes"];
 pub struct Messages {
     published: BTreeMap<u64, Message>,
     subscribers: Vec<Subscriber>,
+    /// Whether the clients hardly pause, so that subscriptions begin and end amid requests.
+    is_hectic: bool,
 }
 
 struct Subscriber {
     session: Session,
     channels: &'static [&'static str],
-    /// When its SUBSCRIBE has reached its node, and when it got the reply.
+    /// When its SUBSCRIBE was sent, has reached its node, and was answered.
+    sent: u64,
     arrived: u64,
     confirmed: u64,
+    /// When it has sent UNSUBSCRIBE, or `u64::MAX`.
+    left: u64,
 }
 
 struct Message {
     channel: &'static str,
-    /// The key of its transaction or script, if that was acknowledged. The messages of one key keep their order in any case.
+    /// The key of its transaction or script, if that was acknowledged and has no other writer. The messages of one key keep their order in any case.
     key: Option<String>,
     /// Its connection, if it has to keep its order.
     publisher: Option<usize>,
@@ -54,7 +61,16 @@ pub fn begin(w: &mut World) {
     }
 }
 
+fn pause_ms(w: &World) -> u64 {
+    if w.messages.is_hectic { 2 } else { PAUSE_MS }
+}
+
 fn subscribe(w: &mut World, session: Session) {
+    subscribe_and(w, session, listen);
+}
+
+/// Subscribes, and `then` goes on with the subscriber's index.
+fn subscribe_and(w: &mut World, session: Session, then: fn(&mut World, usize)) {
     let channels = [&CHANNELS[..], &CHANNELS[..], &CHANNELS[..1], &CHANNELS[1..]][w.rng.usize(..4)];
     let lines = channels.iter().map(|channel| format!("SUBSCRIBE {channel}"));
     sessions::send(
@@ -65,22 +81,26 @@ fn subscribe(w: &mut World, session: Session) {
             if !replies.are_complete() {
                 return sessions::go_on(w, PAUSE_MS, subscribe);
             }
-            w.messages.subscribers.push(Subscriber {
-                session: session.clone(),
-                channels,
-                arrived: session.socket.borrow().arrived,
-                confirmed: w.now,
-            });
-            listen(w, session);
+            let (sent, arrived) = (replies.sent, session.socket.borrow().arrived);
+            let subscriber =
+                Subscriber { session, channels, sent, arrived, confirmed: w.now, left: u64::MAX };
+            w.messages.subscribers.push(subscriber);
+            then(w, w.messages.subscribers.len() - 1);
         },
     );
 }
 
-fn listen(w: &mut World, session: Session) {
-    if session.is_open(w) {
-        sessions::pause(w, PAUSE_MS, |w| listen(w, session));
+fn listen(w: &mut World, nth: usize) {
+    let Subscriber { ref session, channels, .. } = w.messages.subscribers[nth];
+    let (session, pause_ms) = (session.clone(), pause_ms(w));
+    if !session.is_open(w) {
+        sessions::go_on(w, pause_ms, subscribe);
+    } else if w.chance(97) {
+        sessions::pause(w, pause_ms, move |w| listen(w, nth));
     } else {
-        sessions::go_on(w, PAUSE_MS, subscribe);
+        w.messages.subscribers[nth].left = w.now;
+        let lines = channels.iter().map(|channel| format!("UNSUBSCRIBE {channel}")).collect();
+        sessions::send(w, session, lines, move |w, _| sessions::go_on(w, pause_ms, subscribe));
     }
 }
 
@@ -95,8 +115,9 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
     let mut messages = Vec::new();
     for _ in 0..w.rng.usize(1..6) {
         let (message, channel) = (new_element(w), CHANNELS[w.rng.usize(..2)]);
-        let [key, other] =
-            [(); 2].map(|()| 4 * publisher + w.rng.usize(..4)).map(|nth| name(w, "topic", nth));
+        let is_shared = w.chance(25);
+        let (kind, first) = if is_shared { ("common", 0) } else { ("topic", 4 * publisher) };
+        let [key, other] = [(); 2].map(|()| first + w.rng.usize(..4)).map(|nth| name(w, kind, nth));
         let request = match w.rng.u32(..5) {
             0 => format!("PUBLISH {channel} {message}"),
             1 => format!("INCR {key};PUBLISH {channel} {message}"),
@@ -109,7 +130,7 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
             message,
             channel,
             lines.len() - 1,
-            (request.starts_with("MULTI") || request.starts_with("EVAL")).then_some(key),
+            (!is_shared && (request.starts_with("MULTI") || request.starts_with("EVAL"))).then_some(key),
         ));
     }
     let node = &w.nodes[session.node()];
@@ -132,19 +153,20 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
             };
             w.messages.published.insert(number, message);
         }
+        let pause_ms = pause_ms(w);
         if is_ordered && w.chance(90) {
-            sessions::pause(w, PAUSE_MS, move |w| publish(w, session, publisher));
+            sessions::pause(w, pause_ms, move |w| publish(w, session, publisher));
         } else {
-            sessions::go_on(w, PAUSE_MS, connect);
+            sessions::go_on(w, pause_ms, connect);
         }
     });
 }
 
 /// Checks what the subscribers have heard, once all publishers have their replies.
 pub fn check(w: &mut World) {
-    let Messages { published, subscribers } = std::mem::take(&mut w.messages);
-    check_agreement(&published, &subscribers);
-    for Subscriber { session, channels, arrived, confirmed } in subscribers {
+    let Messages { published, subscribers, .. } = std::mem::take(&mut w.messages);
+    check_agreement(&subscribers);
+    for Subscriber { session, channels, arrived, confirmed, left, .. } in subscribers {
         let at = session.node();
         let mut heard = BTreeSet::new();
         let (mut first, mut latest) = (BTreeMap::new(), BTreeMap::new());
@@ -173,6 +195,7 @@ pub fn check(w: &mut World) {
             let is_later =
                 is_preceded || message.sent > confirmed || (message.node == at && message.arrived > arrived);
             let is_due = is_later
+                && message.ended < left
                 && channels.contains(&message.channel)
                 && matches!(message.said, Said::Reply(_))
                 && (session.is_open(w) || is_followed);
@@ -181,17 +204,22 @@ pub fn check(w: &mut World) {
     }
 }
 
+impl Subscriber {
+    fn heard(&self) -> Vec<u64> {
+        self.session
+            .socket
+            .borrow()
+            .pushes
+            .iter()
+            .map(|(_, push)| crate::lists::element(&push.items()[2]))
+            .collect()
+    }
+}
+
 /// Checks that any two `subscribers` have heard their common messages in the same order.
-fn check_agreement(published: &BTreeMap<u64, Message>, subscribers: &[Subscriber]) {
-    let heard = |subscriber: &Subscriber| {
-        // A node that begins to listen lacks the held notices of the pipelines that are under way, which hold others up elsewhere.
-        let earlier = published.values().filter(|message| message.sent <= subscriber.confirmed);
-        let since = earlier.map(|message| message.ended).fold(subscriber.confirmed, u64::max);
-        let pushes = &subscriber.session.socket.borrow().pushes;
-        let numbers = pushes.iter().map(|(_, push)| crate::lists::element(&push.items()[2]));
-        (subscriber.session.node(), Vec::from_iter(numbers.filter(|number| published[number].sent > since)))
-    };
-    let all = Vec::from_iter(subscribers.iter().map(heard));
+fn check_agreement(subscribers: &[Subscriber]) {
+    let all =
+        Vec::from_iter(subscribers.iter().map(|subscriber| (subscriber.session.node(), subscriber.heard())));
     for (nth, (at, ours)) in all.iter().enumerate() {
         let places = BTreeMap::from_iter(ours.iter().zip(0..));
         for (other, theirs) in &all[..nth] {
@@ -199,6 +227,53 @@ fn check_agreement(published: &BTreeMap<u64, Message>, subscribers: &[Subscriber
             let swapped = common.windows(2).find(|pair| places[pair[0]] > places[pair[1]]);
             assert!(swapped.is_none(), "n{other} and n{at} disagree on the order of {swapped:?}");
         }
+    }
+}
+
+/// Checks that no message is heard before one that was answered before it was sent, or by a subscriber that came after its answer.
+/// And from its first message on a channel to its last, a subscriber hears all that another hears between these.
+fn check_one_server(Messages { published, subscribers, .. }: &Messages) {
+    let all = Vec::from_iter(subscribers.iter().map(Subscriber::heard));
+    for (subscriber, heard) in subscribers.iter().zip(&all) {
+        let (at, mut latest_sent) = (subscriber.session.node(), subscriber.sent);
+        for number in heard {
+            assert!(published[number].ended >= latest_sent, "message {number} is heard too late at n{at}");
+            latest_sent = latest_sent.max(published[number].sent);
+        }
+        for channel in subscriber.channels {
+            let is_on_channel = |number: &&u64| published[*number].channel == *channel;
+            let ours = Vec::from_iter(heard.iter().filter(is_on_channel));
+            for theirs in &all {
+                let theirs =
+                    theirs.iter().filter(is_on_channel).skip_while(|number| Some(number) != ours.first());
+                let gap = theirs.zip(&ours).find(|(theirs, ours)| theirs != *ours);
+                assert!(gap.is_none(), "a subscriber at n{at} has missed the first of {gap:?}");
+            }
+        }
+    }
+}
+
+/// The nodes get only what their subscribers want by the time that most of these come.
+#[test]
+fn subscriptions_begin_and_end_at_one_point_amid_pipelines_and_transactions() {
+    for seed in crate::seeds(20) {
+        let mut w = crate::start_calm(Setting::with_workload(seed, sessions::Workload::Messages));
+        w.messages.is_hectic = true;
+        for _ in 0..seed % 3 {
+            sessions::go_on(&mut w, 1, |w, session| subscribe_and(w, session, |_, _| {}));
+        }
+        (0..6).for_each(|_| sessions::go_on(&mut w, 1, connect));
+        w.run_ms(100);
+        (0..4).for_each(|_| sessions::go_on(&mut w, 100, subscribe));
+        w.run_ms(300);
+        w.clients.is_over = true;
+        sessions::await_all(&mut w);
+        w.run_ms(100);
+        println!("seed {seed}");
+        check_one_server(&w.messages);
+        check(&mut w);
+        let counts = w.sessions.counts;
+        assert!(counts.messages > 0 && counts.unanswered + counts.closed_subscribers == 0, "{counts:?}");
     }
 }
 

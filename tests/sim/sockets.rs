@@ -125,7 +125,9 @@ impl Connection {
         }
         while let Some((value, len)) = value::decode(&self.input).expect("the node speaks RESP") {
             let reply = Vec::from_iter(self.input.drain(..len));
-            if reply.starts_with(b">") && value.items()[0].text() != Some(b"subscribe") {
+            if reply.starts_with(b">")
+                && !value.items()[0].text().is_some_and(|kind| kind.ends_with(b"subscribe"))
+            {
                 self.pushes.push((self.replies, value));
                 continue;
             }

@@ -2,6 +2,7 @@
 
 use crate::lists::{element, name};
 use crate::sessions::{self, Session, Workload};
+use crate::sockets::Said;
 use crate::world::{MS, Setting, World};
 use crate::{checks, network};
 
@@ -91,13 +92,6 @@ fn before_the_confirmation(uninformed: usize, publisher: usize) -> Scene {
     let key = name(&w, "topic", nth.expect("a key of each node"));
     let publisher = sessions::connect_to(&w, publisher);
     let mut scene = Scene { subscriber: sessions::connect_to(&w, SUBSCRIBER), publisher, w, key };
-    // The first messages after a pause go to all nodes, so each node has had those.
-    for at in 0..3 {
-        let session = sessions::connect_to(&scene.w, at);
-        send(&mut scene.w, &session, vec!["PUBLISH other 0".into()]);
-    }
-    scene.await_replies();
-    scene.w.run_ms(100);
     scene.w.net.stalls.insert((SUBSCRIBER, uninformed), scene.w.now + 100 * MS);
     scene.subscriber = subscribe(&mut scene.w, SUBSCRIBER);
     scene.w.run_ms(5);
@@ -124,7 +118,7 @@ fn a_subscriber_that_has_heard_a_request_hears_the_next_one() {
     assert_eq!(Scene { w, publisher, subscriber, key }.heard(), [1, 2]);
 }
 
-/// The first message after a pause goes to all nodes, although the publisher's node knows no subscriber.
+/// A node that gets few messages gets all of them, although the publisher's node knows no subscriber.
 #[test]
 fn a_subscriber_that_hears_the_start_of_a_pipeline_hears_all_of_it() {
     let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
@@ -134,6 +128,31 @@ fn a_subscriber_that_hears_the_start_of_a_pipeline_hears_all_of_it() {
     w.run_ms(5);
     send(&mut w, &publisher, (1..=3).map(|number| format!("PUBLISH news {number}")).collect());
     assert_eq!(Scene { w, publisher, subscriber, key: String::new() }.heard(), [1, 2, 3]);
+}
+
+/// The transaction has dropped its message, and its key is not locked yet.
+#[test]
+fn a_new_subscriber_reads_the_write_whose_message_it_has_missed() {
+    let Scene { mut w, publisher, key, .. } = before_the_confirmation(PRIMARY, PUBLISHER);
+    w.run_ms(6000);
+    for _ in 0..40 {
+        send(&mut w, &publisher, vec!["PUBLISH other 0".into()]);
+        w.run_ms(20);
+    }
+    let far = w.clients.keys.iter().position(|key| checks::serves(&w, SUBSCRIBER, key.partition));
+    let far = name(&w, "topic", far.expect("a key of each node"));
+    w.net.stalls.insert((PUBLISHER, PRIMARY), w.now + 100 * MS);
+    let lines = format!("MULTI;INCR {key};INCR {far};PUBLISH notes 1;EXEC");
+    send(&mut w, &publisher, lines.split(';').map(String::from).collect());
+    w.run_ms(5);
+    let subscriber = sessions::connect_to(&w, SUBSCRIBER);
+    let lines = ["HELLO 3".into(), "SUBSCRIBE notes".into()];
+    sessions::send(&mut w, subscriber, lines.into(), move |w, (subscriber, _)| {
+        sessions::send(w, subscriber, vec![format!("GET {key}")], |_, (_, replies)| {
+            assert_eq!(replies.all, [Said::Reply(b"$1\r\n1\r\n".into())]);
+        });
+    });
+    w.run_while(|w| w.sessions.open().next().map(String::from));
 }
 
 /// Each `#` is the next number. The node `uninformed` would find no subscriber for the last.

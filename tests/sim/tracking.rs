@@ -150,3 +150,28 @@ fn after_an_invalidation_a_replica_does_not_answer_with_the_old_value() {
         assert_ne!(exchange(&mut w, &reader, &[&read]), old, "{write}, cached at n{cached_at}");
     }
 }
+
+/// A witness takes part in a flush, but has no partition whose commit would tell it when that has taken effect.
+#[test]
+fn a_cache_of_prefixes_at_a_witness_keeps_no_value_that_is_flushed() {
+    let (writing, primary, witness) = (0, 1, 2);
+    let usual = Setting::with_workload(1, Workload::Messages);
+    let mut w = crate::start_calm(Setting { nodes: 3, copies: 2, witness: Some(witness), ..usual });
+    let nth = w.clients.keys.iter().position(|key| crate::checks::serves(&w, primary, key.partition));
+    let key = name(&w, "cached", nth.expect("a key of each node"));
+    let [cache, writer, reader] = [witness, writing, primary].map(|at| sessions::connect_to(&w, at));
+    exchange(&mut w, &cache, &["HELLO 3", "CLIENT TRACKING on BCAST"]);
+    for stall_after in (0..24).map(|step| step * MS / 6) {
+        exchange(&mut w, &writer, &[&format!("SET {key} 1")]);
+        sessions::send(&mut w, writer.clone(), vec!["FLUSHALL".into()], |_, _| {});
+        w.after(stall_after, move |w| _ = w.net.stalls.insert((writing, primary), w.now + 30 * MS));
+        let mut cached = None;
+        for _ in 0..100 {
+            w.run_ms(1);
+            if !std::mem::take(&mut cache.socket.borrow_mut().pushes).is_empty() {
+                cached = Some(exchange(&mut w, &reader, &[&format!("EXISTS {key}")]));
+            }
+        }
+        assert_eq!(cached, Some(Said::Reply(b":0\r\n".into())), "with a stall after {stall_after} ns");
+    }
+}

@@ -306,9 +306,10 @@ fn lost_listeners(state: &State, user: &User) -> Vec<Arc<ClientShared>> {
     }
     let rules = user.rules();
     let mut lost: BTreeMap<u64, Arc<ClientShared>> = BTreeMap::new();
-    state.pubsub.each(|kind, name, clients| {
+    state.pubsub.each(|kind, name, subscriptions| {
         if !rules.may_use_channel(name, kind == Kind::Pattern) {
-            let of_user = clients.iter().filter(|client| *client.labels.lock().user == *user.name);
+            let clients = subscriptions.iter().map(|it| &it.client);
+            let of_user = clients.filter(|client| *client.labels.lock().user == *user.name);
             lost.extend(of_user.map(|client| (client.id, Arc::clone(client))));
         }
     });

@@ -69,6 +69,8 @@ pub struct InFlight {
     pub(crate) horizon: Option<crate::engine::place::locked::Horizon>,
     /// Set while it waits to subscribe, and later requests of all connections wait for it.
     pub(crate) put_off: Option<crate::state::pubsub::beginning::PutOff>,
+    /// Whether it has waited for earlier messages in order to unsubscribe. Later ones do not hold it up.
+    pub(crate) has_awaited_messages: bool,
     /// Whether it reads this node's copies.
     pub(crate) reads_copy: bool,
     /// Whether its script has just been aborted on a replica, and has to run again at the primaries.

@@ -11,6 +11,9 @@ use crate::engine::table::facts::Fact;
 use crate::engine::table::{self, Row};
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::state::pubsub::coverage::Coverage;
+use crate::state::pubsub::{Kind, hears_events};
+use shoal_protocol::resp::Args;
 
 /// What becomes of a client's request of pub/sub.
 pub(super) enum Placement {
@@ -24,7 +27,7 @@ pub(super) enum Placement {
 
 /// Places a client's request of pub/sub.
 #[inline(never)]
-pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
+pub(super) fn place(context: &mut RequestContext, row: &Row, args: Args) -> Placement {
     if follows_subscriber(context, [row.command].into_iter())
         || (may_publish(row.command) && follows_messages(context.client, &[]))
     {
@@ -44,25 +47,38 @@ pub(super) fn place(context: &mut RequestContext, row: &Row) -> Placement {
     }
     // Wait for the client's earlier messages to arrive. It must get exactly those that it was subscribed to when it
     // sent them, so its subscriptions cannot change yet. Nor may a PUBLISH that goes to all nodes overtake them.
-    let waits = client.has_messages_on_their_way()
-        || (command.is(Fact::AddsSubscriptions) && client.puts_off_subscribing(state));
+    let waits = client.has_messages_on_their_way() || is_put_off(state, client, row, args);
     if waits { Placement::Later } else { Placement::AsUsual }
+}
+
+/// Whether a command with these `args` has to wait before it changes the subscriptions of `client`. If so, this sets up the wait.
+pub(super) fn is_put_off(state: &State, client: &mut Client, row: &Row, args: Args) -> bool {
+    if !row.is(Fact::AddsSubscriptions) {
+        return row.is(Fact::Subscribes) && client.puts_off_unsubscribing(state);
+    }
+    let is_for_events =
+        state.notifies(notify::CHANNELS) && args.from(1).iter().any(|name| hears_events(Kind::Pattern, name));
+    client.puts_off_subscribing(state, if is_for_events { Coverage::Events } else { Coverage::Messages })
 }
 
 /// Whether a request that would run these `commands` here has to wait for a subscription that is put off. If so, this sets up the wait.
 #[inline]
 pub(super) fn follows_subscriber<'c>(
     context: &mut RequestContext,
-    mut commands: impl Iterator<Item = &'c Command>,
+    commands: impl Iterator<Item = &'c Command>,
 ) -> bool {
-    let state = context.state;
-    let waits = state.audience.beginnings.are_put_off()
-        && !context.client.is_peer()
-        && commands.any(|command| may_be_heard(state, command));
-    if waits {
-        context.client.await_interest(Interest::More);
+    let (state, client) = (context.state, &mut *context.client);
+    if !state.audience.beginnings.are_put_off() || client.is_peer() || client.request.put_off.is_some() {
+        return false;
     }
-    waits
+    match commands.filter(|command| command.may_change()).map(|command| may_be_heard(state, command)).max() {
+        Some(true) => client.await_interest(Interest::More),
+        Some(false) if !state.audience.beginnings.delay(state.cluster.now_ns()).is_zero() => {
+            client.conditions.messages.get_or_insert_default();
+        }
+        _ => return false,
+    }
+    true
 }
 
 /// Whether a request on the `held` partitions that [may publish](may_publish) has to wait until the earlier messages of its pipeline

@@ -44,8 +44,9 @@ pub(crate) fn forward_transaction(
     }
     // As in `messages.rs`, its subscriptions cannot change before its earlier messages have arrived.
     if !is_peer
-        && context.client.has_messages_on_their_way()
         && queued(multi).any(|(row, _)| row.is(Fact::Subscribes))
+        && (context.client.has_messages_on_their_way()
+            || queued(multi).any(|(row, args)| messages::is_put_off(state, context.client, row, args)))
     {
         return Some(Flow::Contended);
     }

@@ -16,8 +16,11 @@ use crate::engine::table;
 use crate::memory::{MESSAGES, Permit};
 use crate::state::State;
 use crate::state::clients::client_flag;
+use crate::state::pubsub::beginning::Period;
+use crate::state::pubsub::coverage::Coverage;
 use crate::state::pubsub::notice::{Message, ReleasedRequest, bytes_of};
 use crate::state::pubsub::outbox::{Arrivals, Targets};
+use std::sync::Arc;
 
 /// Where a request stands in its batch. Positions sort in the order of the requests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +40,8 @@ pub(crate) struct Messages {
     pub(crate) interest: Option<Interest>,
     /// Whether it waits until [a gap](State::may_have_gap) is ruled out.
     pub(crate) may_have_gap: bool,
+    /// The [place](State::await_place) that it waits for before it unsubscribes.
+    pub(crate) follows: Option<u64>,
     /// The replies that a member has to fill in.
     pub(crate) queries: Queries,
     /// The steps to release. A *step* is what one request has left: the holds of its notices, or messages that it has
@@ -47,6 +52,8 @@ pub(crate) struct Messages {
     bytes: usize,
     /// Room for encoding them, kept while the connection waits for other nodes.
     permit: Permit<MESSAGES>,
+    /// Set while it has published messages, as its later requests may go by the same subscriptions.
+    period: Option<Arc<Period>>,
 }
 
 /// How subscriptions have changed.
@@ -75,8 +82,9 @@ impl Messages {
 
     /// Takes the steps of the first `count` forwarded requests, and of the requests before them.
     pub(crate) fn take_first(&mut self, count: usize) -> Messages {
+        let period = self.period.clone();
         let steps = self.remove_steps(|position, _| position.forwarded_before < count);
-        let mut first = Messages { steps, ..Messages::default() };
+        let mut first = Messages { steps, period, ..Messages::default() };
         first.targets.extend(&self.targets);
         first
     }
@@ -89,6 +97,7 @@ impl Messages {
         let removed = Vec::from_iter(self.steps.extract_if(.., |(position, step)| chosen(*position, step)));
         self.bytes -= removed.iter().map(|(_, step)| bytes_of(&step.messages)).sum::<usize>();
         self.permit.set(self.bytes);
+        self.period.take_if(|_| self.bytes == 0);
         removed
     }
 
@@ -120,7 +129,11 @@ impl Client {
                 state.want_listing();
                 state.audience.beginnings.note_made();
                 self.request.put_off = None;
+            } else {
+                // The reply would tell it that it has heard all.
+                self.check_for_gap(state);
             }
+            self.request.has_awaited_messages = false;
             self.await_interest(change);
         }
     }
@@ -135,16 +148,27 @@ impl Client {
         !self.shared.has_flag(client_flag::SENTINEL) && !state.upstreams.is_proxied_to_redis(self.db)
     }
 
-    /// Whether its first subscription has to wait; if so, this sets up the wait. That is needed while other nodes may
-    /// have dropped messages for this one, as some of the earlier messages could still arrive, in any order.
-    pub(crate) fn puts_off_subscribing(&mut self, state: &State) -> bool {
-        let waits = !self.shared.is_subscribed() && self.hears_other_nodes(state) && state.may_be_given_up();
+    /// Whether a subscription that needs this `coverage` has to wait; if so, this sets up the wait (`state/pubsub/beginning.rs`).
+    pub(crate) fn puts_off_subscribing(&mut self, state: &State, coverage: Coverage) -> bool {
+        // Where other nodes may have dropped messages for this one, some of the earlier ones could still arrive, in any order.
+        let waits = self.hears_other_nodes(state)
+            && (!state.covers(coverage) || (!self.shared.is_subscribed() && state.may_be_given_up()));
         if waits {
             state.want_listing();
-            self.request.put_off = Some(state.audience.beginnings.put_off());
+            self.request.put_off = Some(state.audience.beginnings.put_off(coverage, state.cluster.now_ns()));
             self.conditions.messages.get_or_insert_default().may_have_gap = true;
+            state.audience.contacts.increase();
         }
         waits
+    }
+
+    /// Whether it has to wait before it unsubscribes, for messages whose requests may have been answered; if so, this sets up the wait.
+    pub(crate) fn puts_off_unsubscribing(&mut self, state: &State) -> bool {
+        let is_new = self.shared.is_subscribed() && !self.request.has_awaited_messages;
+        let Some(place) = state.last_due().filter(|_| is_new) else { return false };
+        self.request.has_awaited_messages = true;
+        self.conditions.messages.get_or_insert_default().follows = Some(place);
+        true
     }
 
     /// Makes its output wait if it [may lack a message](State::may_have_gap). Call this after pushes were added.
@@ -251,6 +275,8 @@ fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once:
         client.await_interest(Interest::More);
         return client.add_step(ReleasedRequest { messages, ..ReleasedRequest::default() }, &targets);
     }
+    // No barrier may pass between choosing their nodes and sending them.
+    let _period = state.has_subscribers().then(|| state.audience.beginnings.period());
     // Whoever hears an earlier message must hear these too, so their nodes are found once that has arrived.
     if at_once.is_some() || !client.has_messages_on_their_way() {
         messages.retain(|message| state.find_targets(message, &mut targets));
@@ -263,6 +289,8 @@ fn send(state: &State, client: &mut Client, mut messages: Vec<Message>, at_once:
         let arrivals = release(state, client.shared.id, vec![step], &targets);
         client.conditions.waits.add_arrivals(&arrivals);
     } else {
+        let period = &mut client.conditions.messages.get_or_insert_default().period;
+        period.get_or_insert_with(|| state.audience.beginnings.period());
         client.add_step(step, &targets);
     }
 }

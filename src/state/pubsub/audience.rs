@@ -8,6 +8,7 @@
 
 use super::Kind;
 use super::beginning::Beginnings;
+use super::coverage::{Coverage, OwnCoverage};
 use super::neighbour::Neighbour;
 use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::Sequencer;
@@ -28,11 +29,6 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The first messages after so many ns without any go to all nodes. A program may just have subscribed at one of them, without
-/// waiting for the reply.
-const QUIET_NS: u64 = 1_000_000_000;
-/// For how long messages count as the first ones. A subscriber that has heard the start of a pipeline must hear its rest.
-const BURST_NS: u64 = QUIET_NS / 16;
 /// About how many bytes of subscriptions make one item.
 const ITEM_BYTES: usize = 64 << 10;
 
@@ -43,9 +39,8 @@ pub(crate) struct Audience {
     pub(crate) own: Arc<Outbox>,
     /// The notices and releases of this node, on their way to the hub.
     pub(crate) uplink: Arc<Outbox>,
-    /// The number of the last release in it that no reply has waited for.
-    unawaited: AtomicU64,
     pub(crate) beginnings: Beginnings,
+    pub(crate) coverage: OwnCoverage,
     pub(super) uplinks: Mutex<Uplinks>,
     /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
     pub(super) lacks_gateways: AtomicBool,
@@ -59,16 +54,15 @@ pub(crate) struct Audience {
     pub(super) version: AtomicU64,
     /// The prefixes that they know. Locked while they are told of subscriptions, so that an older count never follows a newer one.
     prefixes: Mutex<Vec<Vec<u8>>>,
-    /// Grows whenever this node may have got [in touch](State::is_in_touch).
+    /// Grows whenever this node may have got [in touch](State::is_in_touch), and with all that concerns a coverage.
     pub(crate) contacts: EventCount,
     /// The last lease epoch in which this node has been in touch.
     pub(super) checked_epoch: AtomicU64,
     pub(super) order: Mutex<Sequencer>,
     /// Whether anything waits in `order`.
     pub(super) is_holding: AtomicBool,
-    /// About when a message was last published here, and when one has last ended a quiet time.
-    published_ns: AtomicU64,
-    burst_ns: AtomicU64,
+    /// Grows when less may wait there.
+    pub(super) deliveries: EventCount,
 }
 
 impl Audience {
@@ -107,17 +101,13 @@ impl Audience {
         self.neighbours.read().iter().any(|node| node.outbox.is_open() && holds(node))
     }
 
-    /// Notes that a message is published; returns whether it is among the first after [`QUIET_NS`] without any.
-    fn ends_quiet(&self, now_ns: u64) -> bool {
-        let quiet_ns = now_ns.saturating_sub(self.published_ns.load(Ordering::Relaxed));
-        // Workers seldom write what they share.
-        if quiet_ns > BURST_NS {
-            self.published_ns.store(now_ns, Ordering::Relaxed);
-        }
-        if quiet_ns > QUIET_NS {
-            self.burst_ns.store(now_ns, Ordering::Relaxed);
-        }
-        now_ns.saturating_sub(self.burst_ns.load(Ordering::Relaxed)) < BURST_NS
+    /// The neighbours whose barriers await an answer, with their numbers.
+    pub(crate) fn barriers(&self) -> Vec<(Arc<Neighbour>, u64)> {
+        let owed = |node: &Arc<Neighbour>| {
+            let number = node.barrier_owed.load(Ordering::Acquire);
+            (number != 0).then(|| (Arc::clone(node), number))
+        };
+        self.neighbours.read().iter().filter_map(owed).collect()
     }
 }
 
@@ -140,9 +130,14 @@ impl State {
         targets
     }
 
+    /// Whether this node has a subscriber, or one could begin at any moment.
+    fn listens(&self) -> bool {
+        !self.pubsub.is_empty() || self.audience.coverage.asked() >= Coverage::Messages
+    }
+
     /// Adds all nodes that may have a subscriber to the `targets`.
     pub(crate) fn add_listeners(&self, targets: &mut Targets) {
-        if !self.pubsub.is_empty() {
+        if self.listens() {
             targets.add(&self.audience.own);
         }
         for node in self.audience.neighbours.read().iter() {
@@ -203,7 +198,7 @@ impl State {
     pub(crate) fn has_subscribers(&self) -> bool {
         !self.pubsub.is_empty()
             || self.uses_uplink()
-            || self.audience.any(|node| node.subscribers.read().hears_any())
+            || self.audience.any(|node| node.subscribers.read().has_any())
     }
 
     /// Whether keyspace events are on, and any node may have a subscriber for them.
@@ -220,17 +215,17 @@ impl State {
         self.pubsub.hears_events()
             || (self.cluster.is_on()
                 && (!self.audience.knows_members()
+                    || self.audience.coverage.asked() == Coverage::Events
                     || self.uses_uplink()
                     || self.audience.neighbours.read().iter().any(hears)))
     }
 
     /// Adds the nodes that are to get `message` to the `targets`; false if there are none.
     pub(crate) fn find_targets(&self, message: &Message, targets: &mut Targets) -> bool {
-        let (Message { kind, channel, cause, .. }, now_ns) = (message, self.cluster.now_ns());
-        let is_event = matches!(cause, Cause::Event(_));
-        let is_for_all =
-            !self.cluster.has_lease_at(now_ns) || (!is_event && self.audience.ends_quiet(now_ns));
-        let mut is_heard = self.pubsub.may_hear(*kind, channel);
+        let Message { kind, channel, cause, .. } = message;
+        let (is_event, is_for_all) = (matches!(cause, Cause::Event(_)), !self.cluster.has_lease());
+        let coverage = if is_event { Coverage::Events } else { Coverage::Messages };
+        let mut is_heard = self.audience.coverage.asked() >= coverage || self.pubsub.may_hear(*kind, channel);
         if is_heard {
             targets.add(&self.audience.own);
         }
@@ -244,7 +239,7 @@ impl State {
                 if is_event {
                     subscribers.wants_event(channel)
                 } else {
-                    subscribers.wants_message(*kind, channel, now_ns)
+                    subscribers.wants_message(*kind, channel)
                 }
             };
             if wants && node.outbox.takes_news() {
@@ -267,7 +262,7 @@ impl State {
         steps: Vec<ReleasedRequest>,
         targets: &Targets,
     ) -> Arrivals {
-        self.deliver_steps(Publisher { node: self.cluster.me(), client, generation: 0 }, &steps);
+        steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(u64::MAX, message));
         self.submit(client, steps, Route { returns: false, ..self.route_to(targets) })
     }
 
@@ -280,28 +275,15 @@ impl State {
     fn submit(&self, client: u64, steps: Vec<ReleasedRequest>, route: Route) -> Arrivals {
         let (audience, mut arrivals) = (&self.audience, Arrivals::default());
         let may_be_heard = steps.iter().any(|step| !step.messages.is_empty())
-            || self.has_subscribers()
-            || audience.any(|node| !node.is_current(self));
+            || self.listens()
+            || self.uses_uplink()
+            || audience.any(|node| node.may_have_subscribers(self));
         let number =
             audience.uplink.submit(Parcel::routed(Item::Release(client, steps), route), Waits::default());
         if may_be_heard {
             arrivals.add(&audience.uplink, number);
-        } else {
-            audience.unawaited.fetch_max(number, Ordering::AcqRel);
         }
         arrivals
-    }
-
-    /// The releases that have to arrive before this node forwards another request. Nobody waits for a release while there is no
-    /// subscriber. The first one could hear a later request of the same connection first, whose notice comes from another node.
-    #[inline]
-    pub(crate) fn releases_ahead(&self) -> Option<Arrivals> {
-        let (uplink, number) = (&self.audience.uplink, self.audience.unawaited.load(Ordering::Acquire));
-        (number != 0 && uplink.done() < number && self.has_subscribers()).then(|| {
-            let mut arrivals = Arrivals::default();
-            arrivals.add(uplink, number);
-            arrivals
-        })
     }
 
     /// Sends a message that belongs to no write, and that no reply waits for.
@@ -343,9 +325,34 @@ impl State {
         batch.send(&nodes);
         let prefixes = self.tracking.own_prefixes();
         if *known != prefixes {
-            tell_interest(&nodes, Item::Prefixes(prefixes.clone()));
+            tell_interest(&nodes, &Parcel::new(Item::Prefixes(prefixes.clone())));
             *known = prefixes;
         }
+    }
+
+    /// Asks the members for this `coverage`. They have been told all subscriptions that have begun under a wider one.
+    pub(crate) fn ask_for(&self, coverage: Coverage) {
+        let _telling = self.audience.prefixes.lock();
+        if self.audience.coverage.note_asked(coverage) {
+            tell_coverage(&self.audience.reachable_members(), coverage);
+        }
+    }
+
+    /// Whether all members that are up have passed the barrier with this `number`. Those that lack it are sent it.
+    pub(crate) fn have_members_passed(&self, number: u64) -> bool {
+        if !self.knows_neighbours() {
+            return false;
+        }
+        let neighbours = self.audience.neighbours.read();
+        let members = neighbours.iter().filter(|node| !is_gateway(node.outbox.node) && self.awaits(node));
+        members.filter(|node| !node.has_passed(self, number)).count() == 0
+    }
+
+    /// Whether the map has this node, and its neighbours are those of that map.
+    fn knows_neighbours(&self) -> bool {
+        let map = self.cluster.map();
+        (map.members.contains_key(&self.cluster.me()) || self.is_up())
+            && self.audience.version.load(Ordering::Acquire) == map.version
     }
 
     /// Opens the outbox of `node` if it is closed, and tells it all subscriptions.
@@ -372,9 +379,10 @@ impl State {
         let (nodes, mut batch) = (std::slice::from_ref(node), Subscriptions::default());
         self.pubsub.each(|kind, name, clients| batch.add(nodes, kind, name, self.pubsub.count_of(clients)));
         batch.send(nodes);
+        tell_coverage(nodes, self.audience.coverage.asked());
         // They may be from before this node had a cluster.
         *known = self.tracking.own_prefixes();
-        tell_interest(&self.audience.reachable_members(), Item::Prefixes(known.clone()));
+        tell_interest(&self.audience.reachable_members(), &Parcel::new(Item::Prefixes(known.clone())));
     }
 
     /// Answers a probe. That must not get between the items which list all subscriptions.
@@ -386,12 +394,11 @@ impl State {
     /// What has to arrive before the other nodes know all that they have been told of subscriptions. `None` until this node is in
     /// touch with all that are up.
     pub(crate) fn interest_on_its_way(&self) -> Option<Arrivals> {
-        let (map, mut arrivals) = (self.cluster.map(), Arrivals::default());
+        let mut arrivals = Arrivals::default();
         if self.cluster.is_gateway() && !self.has_listeners() && !self.is_up() {
             return Some(arrivals);
         }
-        let is_known = map.members.contains_key(&self.cluster.me()) || self.is_up();
-        if !is_known || self.audience.version.load(Ordering::Acquire) != map.version {
+        if !self.knows_neighbours() {
             return None;
         }
         for node in self.audience.neighbours.read().iter() {
@@ -422,15 +429,19 @@ impl Subscriptions {
 
     fn send(self, nodes: &[Arc<Neighbour>]) {
         if !self.counts.is_empty() {
-            tell_interest(nodes, Item::Subscribers(self.counts));
+            tell_interest(nodes, &Parcel::new(Item::Subscribers(self.counts)));
         }
     }
 }
 
-fn tell_interest(nodes: &[Arc<Neighbour>], item: Item) {
-    let parcel = Parcel::new(item);
+fn tell_coverage(nodes: &[Arc<Neighbour>], coverage: Coverage) {
+    let route = Route { coverage: Some(coverage.into()), ..Route::default() };
+    tell_interest(nodes, &Parcel::routed(Item::Subscribers(Vec::new()), route));
+}
+
+fn tell_interest(nodes: &[Arc<Neighbour>], parcel: &Arc<Parcel>) {
     for node in nodes {
-        node.interest.fetch_max(node.outbox.push(Arc::clone(&parcel), Waits::default()), Ordering::AcqRel);
+        node.interest.fetch_max(node.outbox.push(Arc::clone(parcel), Waits::default()), Ordering::AcqRel);
     }
 }
 
@@ -459,10 +470,8 @@ mod tests {
         };
         assert!(is_awaited(), "its subscriptions are not known");
         receive(1, Item::Echo(state.cluster.lease_epoch()));
-        assert!(!is_awaited() && state.releases_ahead().is_none(), "it is known to have none");
+        assert!(!is_awaited(), "it is known to have none");
         receive(2, Item::Subscribers(vec![(Kind::Channel, ByteBuf::from("news"), 1)]));
-        assert!(is_awaited() && state.releases_ahead().is_some(), "it has one");
-        state.audience.uplink.acknowledge(2);
-        assert!(state.releases_ahead().is_none());
+        assert!(is_awaited(), "it has one");
     }
 }

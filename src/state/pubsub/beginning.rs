@@ -1,18 +1,24 @@
-//! Lets a subscription begin at one point, although the other nodes learn of it one by one.
+//! Lets a subscription begin at one place in the order of messages, although the other nodes learn of it one by one.
+//!
+//! Senders drop what nobody wants, and their messages reach their places in another order than they were made in. So a subscription
+//! begins only at a node that gets all messages anyway, its *coverage* (`coverage.rs`), and only once those that were made for a
+//! narrower one have been delivered (`broadcast/coverage.rs`). Until then, it is *put off*.
 //!
 //! Programs subscribe on one connection, and go on with another without waiting for the reply. So a node's requests that may cause
-//! messages wait until all nodes know its earlier subscriptions (`connection/messages.rs`).
-//!
-//! A request of another node may be heard before that. Its reply then waits, as this node acknowledges the message only afterwards
-//! (`broadcast/subscriptions.rs`). Otherwise the next request could run at a node that does not know the subscriber, and leave a gap.
-//!
-//! So a message that is heard closes the gap for all that are published after its arrival. Three rules make that hold within a pipeline:
-//! a request that another node may publish for waits for that arrival (`engine/place/messages.rs`), a message that has to wait for its
-//! turn is dropped if it finds no subscriber on arrival (`delivery.rs`), and one that nobody awaits is not heard (`hub.rs`).
+//! messages wait for its earlier subscriptions to begin, and for all nodes to count them (`connection/messages.rs`). Its other changes
+//! wait briefly too, as they may start a job whose result is published.
 
+use super::coverage::Coverage;
+use crate::cluster::gateways;
 use crate::state::sync::event_count::EventCount;
-use std::sync::Arc;
+use crate::state::sync::ticket::{Ticket, WaitQueue};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// For how long subscriptions that are put off delay changes at most, in ns. A silent member must not stop the writes of other nodes.
+const DELAY_NS: u64 = gateways::LEASE_NS / 2;
 
 /// The subscriptions of a node that others may not know yet.
 #[derive(Default)]
@@ -20,16 +26,32 @@ pub(crate) struct Beginnings {
     /// How many requests have added subscriptions, and how many of the first of these all nodes know.
     made: AtomicU64,
     known: AtomicU64,
-    /// How many requests wait to add any, as this node may lack messages.
+    /// How many requests wait to add any, and since when some do.
     put_off: Arc<EventCount>,
+    put_off_ns: AtomicU64,
+    period: Mutex<Arc<Period>>,
+}
+
+/// The time between two barriers at a node. It is shared by all that have begun to choose among their messages in it, and have yet
+/// to send them.
+#[derive(Default)]
+pub(crate) struct Period {
+    /// Those that wait for it to be dropped.
+    waiting: WaitQueue,
+    /// Invariant: a period outlasts the one before.
+    next: OnceLock<Arc<Period>>,
 }
 
 /// Counts as a subscription that is put off, until it is dropped.
-pub(crate) struct PutOff(Arc<EventCount>);
+pub(crate) struct PutOff {
+    count: Arc<EventCount>,
+    /// What its node has to cover.
+    pub(crate) coverage: Coverage,
+}
 
 impl Drop for PutOff {
     fn drop(&mut self) {
-        self.0.decrease();
+        self.count.decrease();
     }
 }
 
@@ -57,9 +79,30 @@ impl Beginnings {
         self.known.load(Ordering::Acquire) < self.made()
     }
 
-    pub(crate) fn put_off(&self) -> PutOff {
+    /// Has barriers wait until the result is dropped.
+    pub(crate) fn period(&self) -> Arc<Period> {
+        Arc::clone(&self.period.lock())
+    }
+
+    /// Begins a new period. The ticket is called once nobody has an earlier one.
+    pub(crate) fn end_period(&self) -> Ticket {
+        let mut period = self.period.lock();
+        let ticket = period.waiting.ticket();
+        *period = Arc::clone(period.next.get_or_init(Arc::default));
+        ticket
+    }
+
+    pub(crate) fn put_off(&self, coverage: Coverage, now_ns: u64) -> PutOff {
+        if !self.are_put_off() {
+            self.put_off_ns.store(now_ns, Ordering::Release);
+        }
         self.put_off.increase();
-        PutOff(Arc::clone(&self.put_off))
+        PutOff { count: Arc::clone(&self.put_off), coverage }
+    }
+
+    /// For how much longer the subscriptions that are put off delay changes.
+    pub(crate) fn delay(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos((self.put_off_ns.load(Ordering::Acquire) + DELAY_NS).saturating_sub(now_ns))
     }
 
     #[inline]
@@ -77,5 +120,21 @@ impl Beginnings {
     pub(crate) fn are_pending(&self) -> bool {
         // In this order: one that was put off is made before it stops counting.
         self.are_put_off() || self.are_on_their_way()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_barrier_waits_for_all_earlier_periods_and_for_no_later_one() {
+        let beginnings = Beginnings::default();
+        let early = beginnings.period();
+        let mut tickets = [(); 2].map(|()| beginnings.end_period());
+        let _late = beginnings.period();
+        assert!(!tickets.iter_mut().any(Ticket::is_called));
+        drop(early);
+        assert!(tickets.iter_mut().all(Ticket::is_called));
     }
 }

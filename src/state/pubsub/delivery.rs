@@ -8,6 +8,8 @@
 //! all members, so that no message follows a gap. This check does not cover a loading node, which has no lease. All nodes close
 //! their subscribers when the last copy of a partition is lost, as nobody is left to send its notices.
 
+use super::Except;
+use super::coverage::Coverage;
 use super::notice::{Absentee, Cause, Item, Message, Notice, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::{Deliver, Sequencer};
 use crate::cluster::gateways::is_gateway;
@@ -18,7 +20,6 @@ use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::events::key_in_text;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::replication::Waits;
-use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 impl State {
@@ -43,13 +44,8 @@ impl State {
         let is_gone = !publisher.is_some_and(|publisher| is_gateway(publisher.node))
             && outbox.is_none_or(|outbox| !outbox.is_open() || outbox.is_of_former_process(notice.hold));
         self.with_order(|order, deliver| {
-            if order.is_new(notice) && !self.pubsub.is_empty() {
-                let mut notice = Cow::Borrowed(notice);
-                let may_wait = notice.hold.is_some() || !order.is_empty();
-                if may_wait && !notice.messages.iter().all(|message| self.is_wanted_now(message)) {
-                    notice.to_mut().messages.retain(|message| self.is_wanted_now(message));
-                }
-                order.take(&notice, publisher, self.cluster.now_ns(), deliver);
+            if order.is_new(notice) {
+                order.take(notice, publisher, self.cluster.now_ns(), deliver);
             }
             if let Some(publisher) = publisher.filter(|_| notice.hold.is_some()) {
                 order.check_orphan(publisher, is_gone);
@@ -59,31 +55,29 @@ impl State {
 
     /// Delivers the `steps` of `publisher` in their turn.
     pub(crate) fn deliver_steps(&self, publisher: Publisher, steps: &[ReleasedRequest]) {
-        if self.audience.is_holding.load(Ordering::Acquire) {
-            self.release_steps(publisher, steps, |message| self.is_wanted_now(message));
-        } else {
-            steps.iter().flat_map(|step| &step.messages).for_each(|message| self.deliver(message));
-        }
+        self.with_order(|order, deliver| order.release(publisher, steps, deliver));
     }
 
-    /// Releases the held notices that the `steps` of `publisher` name, with those of their own messages that are `wanted`.
-    pub(super) fn release_steps(
-        &self,
-        publisher: Publisher,
-        steps: &[ReleasedRequest],
-        wanted: impl Fn(&Message) -> bool,
-    ) {
-        let mut steps = Cow::Borrowed(steps);
-        if !steps.iter().flat_map(|step| &step.messages).all(&wanted) {
-            steps.to_mut().iter_mut().for_each(|step| step.messages.retain(&wanted));
-        }
-        self.with_order(|order, deliver| order.release(publisher, &steps, deliver));
+    /// Has a `change` of subscriptions take effect between the messages of two requests. It gets the place of the last that is due.
+    pub(crate) fn between_messages(&self, change: impl FnOnce(u64)) {
+        change(self.audience.order.lock().last_due());
     }
 
-    /// Whether to keep a `message` that may have to wait for its turn. A first subscriber that comes meanwhile must not hear it, as the next ones of
-    /// its connection may not come here (`beginning.rs`). The events of a transaction stay together.
-    fn is_wanted_now(&self, message: &Message) -> bool {
-        matches!(message.cause, Cause::Event(_)) || self.pubsub.may_hear(message.kind, &message.channel)
+    /// The place of the last request whose messages wait here, although it may have been answered.
+    pub(crate) fn last_due(&self) -> Option<u64> {
+        let is_holding = self.audience.is_holding.load(Ordering::Acquire);
+        is_holding.then(|| self.audience.order.lock().last_due()).filter(|place| *place != 0)
+    }
+
+    /// Waits until the messages up to this `place` have been delivered.
+    pub(crate) async fn await_place(&self, place: u64) {
+        self.audience.deliveries.wait_for(|_| self.audience.order.lock().place() > place).await;
+    }
+
+    /// Waits until all that waits here now has been delivered, held notices included.
+    pub(crate) async fn await_waiting(&self) {
+        let last = self.audience.order.lock().last();
+        self.audience.deliveries.wait_for(|_| self.audience.order.lock().delivered() >= last).await;
     }
 
     /// See [`Sequencer::release_abandoned`].
@@ -103,7 +97,8 @@ impl State {
 
     fn with_order(&self, work: impl FnOnce(&mut Sequencer, Deliver)) {
         let mut order = self.audience.order.lock();
-        work(&mut order, &mut |message| self.deliver(message));
+        let was_holding = !order.is_empty();
+        work(&mut order, &mut |place, message| self.deliver(place, message));
         for (Publisher { node, client, .. }, holds) in order.take_abandoned() {
             let step = |hold| ReleasedRequest { holds: vec![hold], ..ReleasedRequest::default() };
             let route = Route { abandoned_by: Some(Absentee { node, client }), ..Route::new(None) };
@@ -114,17 +109,22 @@ impl State {
         if order.bytes() > memory::ALWAYS_ALLOWED && !memory::fits(Copies::Message, order.bytes()) {
             self.close_subscribers_of(&mut order);
         }
-        self.audience.is_holding.store(!order.is_empty(), Ordering::Release);
+        if was_holding || !order.is_empty() {
+            self.audience.is_holding.store(!order.is_empty(), Ordering::Release);
+            // No caller should have to pass over all numbers since the last one.
+            order.delivered();
+            self.audience.deliveries.increase();
+        }
     }
 
-    fn deliver(&self, message: &Message) {
+    pub(super) fn deliver(&self, place: u64, message: &Message) {
         // The clients of `cluster-client-port` subscribe to events at each primary. A gateway shows them only itself.
         let is_of_other_node = matches!(message.cause, Cause::Event(_))
             && !self.cluster.is_gateway()
             && key_in_text(&message.channel, &message.text)
                 .is_some_and(|key| !self.cluster.leads(partition_of(key)));
-        let left_out = if is_of_other_node { client_flag::CLUSTER_CLIENT } else { 0 };
-        self.pubsub.publish_except(left_out, message.kind, &message.channel, &message.text);
+        let flags = if is_of_other_node { client_flag::CLUSTER_CLIENT } else { 0 };
+        self.pubsub.publish_except(Except { flags, place }, message.kind, &message.channel, &message.text);
     }
 
     /// Whether `client` may lack a message that came before those which it has taken from its inbox. These must not be sent yet.
@@ -136,15 +136,18 @@ impl State {
             && (self.may_be_given_up() || client.has_flag(client_flag::HAS_GAP))
     }
 
-    /// Waits until that is known; returns whether `client` has all messages.
-    pub(crate) async fn rules_out_gap(&self, client: &ClientShared) -> bool {
+    /// Waits until that is known, and this node has this `coverage`; returns whether `client` has all messages.
+    pub(crate) async fn rules_out_gap(&self, client: &ClientShared, coverage: Coverage) -> bool {
         let is_over = || {
             client.is_closed()
                 || client.has_flag(client_flag::HAS_GAP)
                 || self.is_stopping()
                 || self.is_cut_off()
         };
-        self.audience.contacts.wait_for(|_| !self.may_be_given_up() || is_over()).await;
+        self.audience
+            .contacts
+            .wait_for(|_| (self.covers(coverage) && !self.may_be_given_up()) || is_over())
+            .await;
         !is_over()
     }
 
@@ -242,7 +245,7 @@ mod tests {
         let (former, present) = (1 << 60, 1 << 61);
         let state = State::new(Default::default(), 1, Default::default());
         let subscriber = state.clients.add(String::new(), String::new(), 0);
-        state.pubsub.subscribe(Kind::Channel, b"news", &subscriber);
+        state.pubsub.subscribe(Kind::Channel, b"news", &subscriber, 0);
         state.audience.own.process.store(present, Ordering::Release);
         state.audience.own.open();
         state.audience.own.note_restart(former);

@@ -6,15 +6,11 @@
 //! An order for each channel would not do. A subscriber of several channels sees how they interleave, and a pipeline or a script
 //! that publishes on two would need a transaction of two partitions.
 //!
-//! A sender names the nodes for its messages, but may know of a subscription earlier or later than other senders. So the hub adds those
-//! that it knows of by then, and a subscription begins at one place of its order. A message that goes to a node for no reason that the hub
-//! knows is a *stray*. A new subscriber may hear it, so that node gets all messages until it has acknowledged it (`beginning.rs`).
-//!
 //! The hub may fail when only some nodes have an item. So it first records the item in an entry of its partition, and its successor
 //! sends all that may not have arrived before anything new (`../replication/notices.rs`). An uplink keeps its items until they have
 //! arrived, and sends them to the next hub too. The subscribers' nodes drop what they have had (`relay.rs`).
 
-use super::notice::{Addresses, Cause, Item, Message, Notice, Origin, Parcel, Relayed, Route};
+use super::notice::{Addresses, Item, Notice, Origin, Parcel, Relayed, Route};
 use super::outbox::{Arrivals, Outbox, Targets};
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::state::State;
@@ -33,9 +29,6 @@ pub(crate) fn node(map: &Metadata) -> Option<NodeId> {
     map.primary(partition(map)?).filter(|node| map.is_up(*node))
 }
 
-/// An item as it comes out of an uplink.
-pub(crate) type Uplinked = (Origin, Item, Route);
-
 /// An item that the hub passes on.
 pub(crate) struct Dispatch {
     pub(crate) parcel: Arc<Parcel>,
@@ -43,8 +36,6 @@ pub(crate) struct Dispatch {
     outboxes: SmallVec<(Arc<Outbox>, u64), 3>,
     /// How many want it. Nobody waits for the others.
     wanted: usize,
-    /// The nodes for which it has a stray.
-    strays: Targets,
 }
 
 impl Dispatch {
@@ -52,7 +43,7 @@ impl Dispatch {
     pub(crate) fn recorded(state: &State, parcel: Arc<Parcel>, addresses: &Addresses) -> Dispatch {
         let known = addresses.iter().filter_map(|(node, process)| Some((state.outbox_of(node)?, process)));
         let outboxes = SmallVec::from_iter(known);
-        Dispatch { parcel, wanted: outboxes.len(), outboxes, strays: Targets::default() }
+        Dispatch { parcel, wanted: outboxes.len(), outboxes }
     }
 
     /// Its nodes, if this one is `me`.
@@ -72,9 +63,6 @@ impl Dispatch {
                 let number = outbox.push(Arc::clone(&self.parcel), waits.of_replicas());
                 if at < self.wanted {
                     arrivals.add(outbox, number);
-                }
-                if self.strays.contains(outbox) {
-                    outbox.note_stray(number);
                 }
             }
         }
@@ -98,19 +86,8 @@ impl Passage {
 }
 
 impl State {
-    /// Prepares those of these `items` that are for the subscribers' nodes. To keep one order, send them before others are prepared.
-    pub(crate) fn dispatch(&self, items: Vec<Uplinked>) -> Vec<Dispatch> {
-        let (audience, mut unsure) = (&self.audience, Targets::default());
-        for outbox in audience.neighbours.read().iter().map(|node| &node.outbox).chain([&audience.own]) {
-            if outbox.has_stray() {
-                unsure.add(outbox);
-            }
-        }
-        items.into_iter().filter_map(|item| self.dispatch_one(item, &mut unsure)).collect()
-    }
-
-    /// The nodes that are `unsure` have strays on their way.
-    fn dispatch_one(&self, (origin, item, route): Uplinked, unsure: &mut Targets) -> Option<Dispatch> {
+    /// Prepares an `item` of an uplink for the subscribers' nodes; `None` if it is not for them.
+    pub(crate) fn dispatch(&self, origin: Origin, item: Item, route: &Route) -> Option<Dispatch> {
         let mut targets = Targets::default();
         for (node, process) in route.to.iter().flat_map(Addresses::iter) {
             if let Some(outbox) = self.outbox_of(node).filter(|outbox| outbox.has_process(process)) {
@@ -119,8 +96,12 @@ impl State {
         }
         let mut onward =
             Route { made_ms: route.made_ms, abandoned_by: route.abandoned_by, ..Route::default() };
-        let has_messages =
-            matches!(&item, Item::Release(_, steps) if steps.iter().any(|step| !step.messages.is_empty()));
+        let mut unawaited = Targets::default();
+        // A barrier has to wait for the held notices of all nodes, which only the hub sees (`broadcast/coverage.rs`).
+        if matches!(&item, Item::Notice(notice) if notice.hold.is_some() && !self.is_of_former_primary(notice))
+        {
+            unawaited.add(&self.audience.own);
+        }
         let (item, is_for_all, returns) = match item {
             Item::Notice(notice) if notice.entry.is_some() => {
                 onward = Route::default();
@@ -131,9 +112,8 @@ impl State {
                 (Item::Notice(notice), false, true)
             }
             Item::Release(client, steps) => {
-                let messages = steps.iter().flat_map(|step| &step.messages);
-                for event in messages.filter(|message| route.to.is_none() && is_event(message)) {
-                    self.find_targets(event, &mut targets);
+                for message in steps.iter().flat_map(|step| &step.messages).filter(|_| route.to.is_none()) {
+                    self.find_targets(message, &mut targets);
                 }
                 let ends_holds = steps.iter().any(|step| !step.holds.is_empty());
                 let Origin { node, process, number } = origin;
@@ -145,23 +125,9 @@ impl State {
         };
         if is_for_all {
             self.add_listeners(&mut targets);
-        }
-        let strays = match &item {
-            Item::Notice(notice) if !route.is_repeat && !self.is_of_former_primary(notice) => {
-                self.add_receivers(&notice.messages, &mut targets, unsure)
-            }
-            Item::Relayed(relayed) if !route.is_repeat || route.to.is_none() => {
-                self.add_receivers(relayed.steps.iter().flat_map(|step| &step.messages), &mut targets, unsure)
-            }
-            _ => Targets::default(),
-        };
-        let mut unawaited = Targets::default();
-        if is_for_all {
             // The node of a key may know of a subscription before this one does.
             unawaited.add(&self.audience.own);
             self.audience.reachable().iter().for_each(|node| unawaited.add(&node.outbox));
-            // A new subscriber at one of those must not hear its messages, as the next ones would not wait for their arrival.
-            onward.to = targets.addresses(self.cluster.me()).filter(|_| has_messages);
         }
         let lacks_it = |outbox: &&Arc<Outbox>| returns || outbox.node_or(self.cluster.me()) != origin.node;
         let others = unawaited.iter().filter(|outbox| !targets.contains(outbox));
@@ -170,86 +136,12 @@ impl State {
             parcel: Parcel::routed(item, onward),
             outboxes: outboxes.map(|outbox| (Arc::clone(outbox), outbox.process())).collect(),
             wanted: targets.iter().filter(lacks_it).count(),
-            strays,
         })
     }
 
-    /// Whether its partition has a new primary, which may have repeated it long ago.
+    /// Whether its partition has a new primary, which may repeat it after its release.
     fn is_of_former_primary(&self, notice: &Notice) -> bool {
         let Some((partition, entry)) = notice.entry else { return false };
         self.cluster.map().partitions.get(usize::from(partition)).is_some_and(|now| entry.epoch < now.epoch)
-    }
-
-    /// Adds the nodes that are to get any of the published ones among these `messages` to the `targets` of their item. Returns those for
-    /// which it has a stray, and which are `unsure` from now on.
-    fn add_receivers<'m>(
-        &self,
-        messages: impl IntoIterator<Item = &'m Message>,
-        targets: &mut Targets,
-        unsure: &mut Targets,
-    ) -> Targets {
-        let (mut want_all, mut strays) = (None::<Targets>, Targets::default());
-        // No reply waits for some events, so they may be older than a subscription.
-        for message in messages.into_iter().filter(|message| !is_event(message)) {
-            let mut nodes = Targets::default();
-            self.find_targets(message, &mut nodes);
-            targets.extend(&nodes);
-            nodes.retain(|node| want_all.as_ref().is_none_or(|all| all.contains(node)));
-            want_all = Some(nodes);
-        }
-        if let Some(want_all) = want_all {
-            strays.extend(targets);
-            strays.retain(|node| !want_all.contains(node));
-            // These are no strays themselves, or a node would never cease to be unsure.
-            targets.extend(unsure);
-            unsure.extend(&strays);
-        }
-        strays
-    }
-}
-
-fn is_event(message: &Message) -> bool {
-    matches!(message.cause, Cause::Event(_))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::state::pubsub::Kind;
-
-    /// Passes on a message whose sender has `named` this node, or no node. Returns whether this one gets it.
-    fn gets(state: &State, named: bool, is_repeat: bool) -> bool {
-        let to = named.then_some((state.cluster.me(), 0)).into_iter().collect();
-        let messages = vec![Message::published(Kind::Channel, b"news", b"text")];
-        let item = Item::Notice(Notice { messages, ..Notice::default() });
-        let route = Route { is_repeat, ..Route::new(Some(to)) };
-        let mut arrivals = Arrivals::default();
-        state.dispatch(vec![(state.own_origin(1), item, route)])[0].send(&Waits::default(), &mut arrivals);
-        !arrivals.are_done()
-    }
-
-    fn hub() -> State {
-        let state = State::new(Default::default(), 1, Default::default());
-        state.audience.own.open();
-        state
-    }
-
-    #[test]
-    fn a_subscriber_that_the_sender_did_not_know_gets_its_message_unless_that_is_old() {
-        let state = hub();
-        assert!(!gets(&state, false, false));
-        state.pubsub.subscribe(Kind::Channel, b"news", &state.clients.add(String::new(), String::new(), 0));
-        assert!(gets(&state, false, false) && !gets(&state, false, true));
-    }
-
-    #[test]
-    fn a_node_gets_all_messages_until_it_has_acknowledged_a_stray() {
-        let state = hub();
-        let outbox = &state.audience.own;
-        assert!(gets(&state, true, false) && gets(&state, false, false));
-        let task = &mut std::task::Context::from_waker(std::task::Waker::noop());
-        let std::task::Poll::Ready(batch) = outbox.poll_batch(task) else { panic!("it has two messages") };
-        outbox.acknowledge(batch.last - 1);
-        assert!(!gets(&state, false, false));
     }
 }

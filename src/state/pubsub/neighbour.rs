@@ -8,7 +8,7 @@ use crate::cluster::gateways::is_gateway;
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
 use crate::state::State;
-use crate::state::keyspace::partition::partition_of;
+use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::sync::event_count::EventCount;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
@@ -27,6 +27,10 @@ pub(crate) struct Neighbour {
     /// The lease epochs of the last probe, and of the last one that it has answered.
     probed: AtomicU64,
     echoed: AtomicU64,
+    /// The numbers of the last barrier that it has been sent, of the last that it has passed, and of its own that awaits an answer; or 0.
+    barrier_sent: AtomicU64,
+    barrier_passed: AtomicU64,
+    pub(super) barrier_owed: AtomicU64,
     /// Whether its present process knows of the hub, as those of 0.4.0 do not; `None` until it has sent anything.
     knows_hub: Mutex<Option<bool>>,
     /// The links with it, by [`Opener`]. A node that is down has only those that it has opened.
@@ -64,6 +68,9 @@ impl Neighbour {
             interest: AtomicU64::new(0),
             probed: AtomicU64::new(NEVER),
             echoed: AtomicU64::new(NEVER),
+            barrier_sent: AtomicU64::new(0),
+            barrier_passed: AtomicU64::new(0),
+            barrier_owed: AtomicU64::new(0),
             knows_hub: Mutex::default(),
             links: Mutex::default(),
             linked: EventCount::default(),
@@ -82,7 +89,7 @@ impl Neighbour {
         is_current
     }
 
-    /// Whether it is known to have subscribers, or is not [current](Neighbour::is_current).
+    /// Whether it is known to have subscribers or a wide coverage, or is not [current](Neighbour::is_current).
     pub(super) fn may_have_subscribers(&self, state: &State) -> bool {
         !self.is_current(state) || self.subscribers.read().hears_any()
     }
@@ -90,6 +97,26 @@ impl Neighbour {
     /// Notes that it may have subscriptions that this node does not know, or the other way round.
     pub(super) fn doubt(&self) {
         self.echoed.store(NEVER, Ordering::Release);
+        self.barrier_sent.store(0, Ordering::Release);
+    }
+
+    /// Whether it has passed the barrier with this `number`. If not, it is sent that as soon as it is [current](Neighbour::is_current).
+    pub(super) fn has_passed(&self, state: &State, number: u64) -> bool {
+        if !self.outbox.is_open() || !self.is_current(state) {
+            return false;
+        }
+        let knows_barriers = self.knows_hub();
+        if knows_barriers == Some(true) && self.barrier_sent.swap(number, Ordering::AcqRel) != number {
+            self.outbox.tell(Item::Barrier(number));
+        }
+        knows_barriers == Some(false) || self.barrier_passed.load(Ordering::Acquire) == number
+    }
+
+    /// Answers its barrier with this `number`, unless it has sent another meanwhile.
+    pub(crate) fn answer_barrier(&self, number: u64) {
+        if self.barrier_owed.compare_exchange(number, 0, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+            self.outbox.tell(Item::Passed(number));
+        }
     }
 
     pub(crate) fn probe(&self, state: &State) {
@@ -148,7 +175,8 @@ impl Neighbour {
         }
         self.outbox.note_restart(former);
         *self.knows_hub.lock() = None;
-        self.echoed.store(NEVER, Ordering::Release);
+        self.doubt();
+        self.barrier_owed.store(0, Ordering::Release);
         *self.subscribers.write() = RemoteSubscribers::default();
         let reader = self.reader.write().take();
         reader.iter().chain(&inbox.listener).for_each(|tracker| state.tracking.stop(tracker));
@@ -241,13 +269,24 @@ impl Neighbour {
                 }
             }
             Item::Subscribers(counts) => {
-                let (mut subscribers, now_ns) = (self.subscribers.write(), state.cluster.now_ns());
-                counts.iter().for_each(|(kind, name, count)| subscribers.set(*kind, name, *count, now_ns));
+                let mut subscribers = self.subscribers.write();
+                counts.iter().for_each(|(kind, name, count)| subscribers.set(*kind, name, *count));
+                if route.coverage.is_some() {
+                    subscribers.coverage = route.coverage();
+                }
             }
             Item::Prefixes(prefixes) => self.track_prefixes(state, inbox, prefixes),
             Item::Probe(number) => state.echo(&self.outbox, number),
             Item::Echo(epoch) => {
                 self.echoed.store(epoch, Ordering::Release);
+                state.audience.contacts.increase();
+            }
+            Item::Barrier(number) => {
+                self.barrier_owed.store(number, Ordering::Release);
+                state.audience.contacts.increase();
+            }
+            Item::Passed(number) => {
+                self.barrier_passed.store(number, Ordering::Release);
                 state.audience.contacts.increase();
             }
             Item::MarkedDown => state.close_subscribers(),
@@ -266,7 +305,14 @@ impl Neighbour {
                 state.tracking.flushed();
                 state.invalidate_keys_of(node);
             }
-            Item::Replaced => state.invalidate_keys_of(node),
+            Item::Replaced => {
+                // Without a partition that commits it, this node has told of a flush while old values could be read. The item
+                // does not say whether it is of a flush or a swap.
+                if !PartitionSet::ALL.iter().any(|partition| state.cluster.leads(partition)) {
+                    state.tracking.missed();
+                }
+                state.invalidate_keys_of(node);
+            }
             Item::Redirects(id) => {
                 if inbox.redirected.len() > 2 * state.clients.len() {
                     inbox.redirected.retain(|id| state.clients.get(*id).is_some());

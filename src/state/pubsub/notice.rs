@@ -1,6 +1,7 @@
 //! What nodes tell each other for their subscribers and caching clients.
 
 use super::Kind;
+use super::coverage::Coverage;
 use crate::cluster::metadata::NodeId;
 use crate::cluster::numbered::Numbered;
 use crate::memory::Aside;
@@ -9,7 +10,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// About what a name, a key or a message takes in memory beyond its bytes.
 pub(super) const OVERHEAD_BYTES: usize = 96;
@@ -110,8 +110,7 @@ pub(crate) struct Relayed {
 /// How an item gets from an uplink to the subscribers. Nodes of 0.4.0 neither write nor read this.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Route {
-    /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them, and it may add some.
-    /// From the hub on: the nodes that its messages are for, if others get it only to release their notices.
+    /// The nodes that are to get it, if its sender knows the subscriptions. Otherwise the hub finds them.
     #[prost(message, optional, tag = "1")]
     pub(crate) to: Option<Addresses>,
     /// Whether its sender's own subscribers get it like all others. If not, they have it already.
@@ -126,10 +125,9 @@ pub(crate) struct Route {
     /// Set in a release that a subscribers' node makes, as this connection has not.
     #[prost(message, optional, tag = "5")]
     pub(crate) abandoned_by: Option<Absentee>,
-    /// Set in an item that is sent to a hub again. The hub adds no nodes to those that it names: its request may have been answered, and
-    /// the others may have heard it at another place.
-    #[prost(bool, tag = "6")]
-    pub(crate) is_repeat: bool,
+    /// Set in an [`Item::Subscribers`] by which its sender asks for another coverage.
+    #[prost(enumeration = "Coverage", optional, tag = "6")]
+    pub(crate) coverage: Option<i32>,
 }
 
 /// Some nodes.
@@ -234,6 +232,9 @@ pub(crate) enum Item {
     Relayed(Box<Relayed>),
     /// To a gateway: this other one will release nothing more.
     GatewayGone(NodeId),
+    /// Asks a member for an [`Item::Passed`] with this number (`broadcast/coverage.rs`). A node of 0.4.0 must get none.
+    Barrier(u64),
+    Passed(u64),
 }
 
 /// What a frame of items has besides their positional encoding. The number 1 is taken.
@@ -263,9 +264,10 @@ pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
         _ => &[],
     });
     let dbs = Vec::from_iter(changes.map(|change| change.db));
-    let has_any = parcels.iter().any(|(_, parcel)| parcel.route != Route::default());
-    let routes = parcels.iter().map(|(_, parcel)| parcel.present_route());
-    let fields = Fields { routes: if has_any { routes.collect() } else { Vec::new() }, knows_hub: true };
+    let routes = parcels.iter().map(|(_, parcel)| &parcel.route);
+    let has_any = routes.clone().any(|route| *route != Route::default());
+    let fields =
+        Fields { routes: if has_any { routes.cloned().collect() } else { Vec::new() }, knows_hub: true };
     crate::state::transaction::encode(&(items, dbs, Numbered(fields)))
 }
 
@@ -288,11 +290,6 @@ pub(crate) fn decode_items(bytes: &[u8]) -> std::io::Result<Items> {
 }
 
 impl Item {
-    /// Whether subscribers may hear anything when it arrives.
-    pub(crate) fn has_messages(&self) -> bool {
-        matches!(self, Item::Notice(_) | Item::Release(..) | Item::Relayed(_))
-    }
-
     /// Whether the receiver's clients miss anything if it is dropped, and an [`Item::Begin`] follows.
     pub(super) fn is_news(&self) -> bool {
         match self {
@@ -313,7 +310,9 @@ impl Item {
             | Item::Echo(_)
             | Item::Redirects(_)
             | Item::Gone(_)
-            | Item::GatewayGone(_) => false,
+            | Item::GatewayGone(_)
+            | Item::Barrier(_)
+            | Item::Passed(_) => false,
         }
     }
 
@@ -348,7 +347,6 @@ pub(crate) struct Parcel {
     pub(crate) item: Item,
     pub(crate) route: Route,
     pub(crate) bytes: usize,
-    is_repeat: AtomicBool,
     /// The event of an eviction must not cause the next one.
     _aside: Mutex<Aside>,
 }
@@ -361,17 +359,7 @@ impl Parcel {
     pub(crate) fn routed(item: Item, route: Route) -> Arc<Parcel> {
         let (bytes, aside) = (item.bytes(), Aside::default());
         aside.set(bytes);
-        Arc::new(Parcel { item, route, bytes, is_repeat: AtomicBool::new(false), _aside: Mutex::new(aside) })
-    }
-
-    /// Notes that a hub may have had it.
-    pub(crate) fn note_repeat(&self) {
-        self.is_repeat.store(true, Ordering::Release);
-    }
-
-    /// Its route, as it is sent now.
-    pub(crate) fn present_route(&self) -> Route {
-        Route { is_repeat: self.is_repeat.load(Ordering::Acquire), ..self.route.clone() }
+        Arc::new(Parcel { item, route, bytes, _aside: Mutex::new(aside) })
     }
 }
 

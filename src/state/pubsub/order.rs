@@ -2,7 +2,8 @@
 //!
 //! Notices with a common key arrive in the order of their writes. But the requests of a pipeline run on several nodes at once, and
 //! so do the parts of a transaction. Their notices are *held* until the client's node has their replies, and *releases* them in the
-//! order of the requests. A request's messages are due once nothing is left before it, of its connection or on one of its keys.
+//! order of the requests. A request is *due* once it is released, or arrives without a hold. It may be answered from then on, so due
+//! requests are delivered in their order. One that follows a held notice on a key waits for its release, and pulls that ahead.
 //!
 //! Two pipelines may have changed two keys in opposite orders. Then no order fits both rules, and that of the keys wins: a
 //! subscriber must hear a key's last change last.
@@ -18,20 +19,26 @@ use crate::memory::Aside;
 use crate::ordered::CollectTree;
 use crate::state::replication::recent::EntryId;
 use hashbrown::{HashMap, HashSet};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Hands a message to the subscribers.
-pub(super) type Deliver<'d> = &'d mut dyn FnMut(&Message);
+/// Hands a message to the subscribers, with its *place*: the number of the first due request, or `u64::MAX` if it has not waited.
+pub(super) type Deliver<'d> = &'d mut dyn FnMut(u64, &Message);
 
-/// The notices that are not due yet. Each is known by the number of its arrival.
+/// The notices that are not delivered yet. Each is known by the number of its arrival.
 #[derive(Default)]
 pub(super) struct Sequencer {
     /// The last entry of each partition whose notice has arrived.
     last: HashMap<u8, EntryId>,
     arrivals: u64,
+    /// See [`Sequencer::delivered`].
+    delivered: u64,
     notices: HashMap<u64, Waiting>,
     by_key: HashMap<u64, VecDeque<u64>>,
     lines: HashMap<Publisher, Line>,
+    /// The connection of each due request, by [its number](Request::number).
+    due: BTreeMap<u64, Publisher>,
+    /// The connection whose release the first of them waits for.
+    waits_for: Option<Publisher>,
     /// The holds that have been found abandoned since [`Sequencer::take_abandoned`].
     abandoned: Vec<(Publisher, Vec<u64>)>,
     /// The memory of all messages. Evicting keys would free none of it.
@@ -57,9 +64,6 @@ struct Line {
     /// Whether the held notices have been reported as abandoned.
     is_reported: bool,
     released: VecDeque<Request>,
-    /// The connection whose release its first request waits for, and those that wait for this one's.
-    waits_for: Option<Publisher>,
-    awaited_by: Vec<Publisher>,
 }
 
 /// A released request.
@@ -79,6 +83,30 @@ impl Sequencer {
     /// About how much memory the waiting messages take.
     pub(super) fn bytes(&self) -> usize {
         self.memory.bytes()
+    }
+
+    /// The number of the last notice or request that has had to wait.
+    pub(super) fn last(&self) -> u64 {
+        self.arrivals
+    }
+
+    /// The number of the last request that is due and waits, or 0.
+    pub(super) fn last_due(&self) -> u64 {
+        self.due.last_key_value().map_or(0, |(number, _)| *number)
+    }
+
+    /// The [place](Deliver) of the next message.
+    pub(super) fn place(&self) -> u64 {
+        self.due.first_key_value().map_or(u64::MAX, |(number, _)| *number)
+    }
+
+    /// The number up to which all notices and requests have been delivered or dropped.
+    pub(super) fn delivered(&mut self) -> u64 {
+        let limit = self.arrivals.min(self.place() - 1);
+        while self.delivered < limit && !self.notices.contains_key(&(self.delivered + 1)) {
+            self.delivered += 1;
+        }
+        self.delivered
     }
 
     /// Whether `notice` arrives for the first time. A new primary sends those again that its predecessor may have sent.
@@ -102,10 +130,11 @@ impl Sequencer {
         now_ns: u64,
         deliver: Deliver,
     ) {
-        let is_behind = publisher.is_some_and(|publisher| self.lines.contains_key(&publisher))
+        let is_behind = !self.due.is_empty()
+            || publisher.is_some_and(|publisher| self.lines.contains_key(&publisher))
             || notice.keys.iter().any(|key| self.by_key.contains_key(key));
         if notice.hold.is_none() && !is_behind {
-            return notice.messages.iter().for_each(deliver);
+            return notice.messages.iter().for_each(|message| deliver(u64::MAX, message));
         }
         self.arrivals += 1;
         self.memory.set(self.bytes() + bytes_of(&notice.messages));
@@ -121,7 +150,7 @@ impl Sequencer {
         let line = self.lines.entry(publisher).or_default();
         if hold.is_none() {
             self.line_up(publisher, vec![arrival], ReleasedRequest::default());
-            return self.advance(publisher, deliver);
+            return self.advance(deliver);
         }
         if line.held.is_empty() {
             line.held_since_ns = now_ns;
@@ -143,17 +172,20 @@ impl Sequencer {
     /// Releases the `steps` of `publisher` in their order, and then its other notices as they have come. Mere messages release no
     /// others, as they may have left before the end of their pipeline.
     pub(super) fn release(&mut self, publisher: Publisher, steps: &[ReleasedRequest], deliver: Deliver) {
-        let Some(line) = self.lines.get_mut(&publisher) else {
-            return steps.iter().flat_map(|step| &step.messages).for_each(deliver);
-        };
+        if self.due.is_empty() && !self.lines.contains_key(&publisher) {
+            return steps
+                .iter()
+                .flat_map(|step| &step.messages)
+                .for_each(|message| deliver(u64::MAX, message));
+        }
         let is_early = !steps.is_empty() && steps.iter().all(|step| step.holds.is_empty());
-        let (held, waiting) = if is_early {
-            Default::default()
-        } else {
+        let mut held = Vec::new();
+        if let Some(line) = self.lines.get_mut(&publisher).filter(|_| !is_early) {
             line.is_orphaned = false;
             line.is_reported = false;
-            (std::mem::take(&mut line.held), std::mem::take(&mut line.awaited_by))
-        };
+            held = std::mem::take(&mut line.held);
+            self.waits_for.take_if(|holder| *holder == publisher);
+        }
         let holds = Vec::from_iter(held.iter().filter_map(|arrival| self.notices[arrival].notice.hold));
         let mut followers: HashMap<u64, Vec<u64>> = HashMap::new();
         for (hold, arrival) in holds.iter().zip(&held) {
@@ -183,10 +215,7 @@ impl Sequencer {
                 self.line_up(publisher, notices, ReleasedRequest::default());
             }
         }
-        for other in &waiting {
-            self.lines.entry(*other).and_modify(|line| line.waits_for = None);
-        }
-        [publisher].into_iter().chain(waiting).for_each(|line| self.advance(line, deliver));
+        self.advance(deliver);
     }
 
     /// Releases the `steps` that a subscribers' node has made for the `absentee`. Several may do so, and the absentee too, so this
@@ -268,55 +297,44 @@ impl Sequencer {
 
     /// Drops all that waits, and frees its memory.
     pub(super) fn clear(&mut self) {
-        *self = Sequencer { last: std::mem::take(&mut self.last), ..Sequencer::default() };
+        let (last, arrivals) = (std::mem::take(&mut self.last), self.arrivals);
+        *self = Sequencer { last, arrivals, delivered: arrivals, ..Sequencer::default() };
     }
 
     fn line_up(&mut self, publisher: Publisher, notices: Vec<u64>, step: ReleasedRequest) {
+        if notices.is_empty() && step.messages.is_empty() {
+            return;
+        }
         self.arrivals += 1;
         self.memory.set(self.bytes() + bytes_of(&step.messages));
         let number = self.arrivals;
         for arrival in &notices {
             self.notices.entry(*arrival).and_modify(|waiting| waiting.request = Some(number));
         }
+        self.due.insert(number, publisher);
         self.lines.entry(publisher).or_default().released.push_back(Request { number, notices, step });
     }
 
-    /// Delivers the released requests of the line `first`, and those of others that have to precede them.
-    fn advance(&mut self, first: Publisher, deliver: Deliver) {
+    /// Delivers the due requests, and before each those that have to precede it.
+    fn advance(&mut self, deliver: Deliver) {
         // The first request of each of these lines waits for the next line.
-        let mut path = vec![first];
-        let mut on_path: HashSet<Publisher> = HashSet::from_iter([first]);
-        let holder = loop {
-            let Some(&publisher) = path.last() else { return };
-            let Some(line) = self.lines.get(&publisher) else { return };
-            if let Some(holder) = line.waits_for {
-                break holder;
-            }
-            let Some(request) = line.released.front() else { return self.tidy(publisher) };
+        let (mut path, mut on_path) = (Vec::new(), HashSet::new());
+        while self.waits_for.is_none()
+            && let Some(publisher) = path.pop().or_else(|| self.due.values().next().copied())
+        {
+            let request = self.lines[&publisher].released.front().expect("it is due");
             let Some(before) = self.predecessor(request) else {
+                on_path.remove(&publisher);
                 self.deliver_request(publisher, request.number, deliver);
-                // The line before may have waited for no more than this.
-                if path.len() > 1 {
-                    path.pop();
-                    on_path.remove(&publisher);
-                }
                 continue;
             };
-            let Some(before) = self.break_cycle(before, &on_path, deliver) else {
-                path.drain(1..).for_each(|line| _ = on_path.remove(&line));
-                continue;
-            };
-            let Waiting { line: other, request, .. } = self.notices[&before];
-            if request.is_none() {
-                break other;
+            on_path.insert(publisher);
+            match self.break_cycle(before, &on_path, deliver).map(|before| &self.notices[&before]) {
+                Some(Waiting { line, request: Some(_), .. }) => path.extend([publisher, *line]),
+                Some(Waiting { line, .. }) => self.waits_for = Some(*line),
+                None => (path, on_path) = Default::default(),
             }
-            on_path.insert(other);
-            path.push(other);
-        };
-        path.retain(|publisher| {
-            self.lines.get_mut(publisher).is_some_and(|line| line.waits_for.replace(holder).is_none())
-        });
-        self.lines.entry(holder).or_default().awaited_by.extend(path);
+        }
     }
 
     /// A notice of another request that has to precede `request`, as they have a common key.
@@ -354,7 +372,7 @@ impl Sequencer {
                     self.lines.entry(publisher).or_default().released[at]
                         .notices
                         .retain(|other| *other != arrival);
-                    self.remove(arrival).iter().for_each(deliver);
+                    self.remove(arrival).iter().for_each(|message| deliver(self.place(), message));
                     return None;
                 }
                 None => {
@@ -369,10 +387,12 @@ impl Sequencer {
         let line = self.lines.entry(publisher).or_default();
         let Request { mut notices, step, .. } =
             line.released.remove(line.position(number)).expect("it is in line");
+        let place = self.place();
+        self.due.remove(&number);
         self.memory.set(self.bytes() - bytes_of(&step.messages));
         notices.sort_unstable();
         let parts = notices.into_iter().map(|arrival| self.remove(arrival)).chain([step.messages]);
-        merge(parts, &step.keys).iter().for_each(|(_, message)| deliver(message));
+        merge(parts, &step.keys).iter().for_each(|(_, message)| deliver(place, message));
         self.tidy(publisher);
     }
 

@@ -41,8 +41,6 @@ pub(crate) struct Outbox {
     done: AtomicU64,
     /// The number of the last [`Item::Invalidate`].
     last_invalidation: AtomicU64,
-    /// The number of the last item with a stray (`hub.rs`).
-    last_stray: AtomicU64,
     is_open: AtomicBool,
     has_missed: AtomicBool,
     sender: AtomicWaker,
@@ -223,22 +221,13 @@ impl Outbox {
         self.done.load(Ordering::Acquire)
     }
 
-    pub(super) fn note_stray(&self, number: u64) {
-        self.last_stray.fetch_max(number, Ordering::AcqRel);
-    }
-
-    /// Whether a stray has yet to be acknowledged.
-    pub(super) fn has_stray(&self) -> bool {
-        self.done() < self.last_stray.load(Ordering::Acquire)
-    }
-
     /// Adds its invalidations for single connections to the `arrivals`.
     pub(crate) fn add_invalidations(self: &Arc<Self>, arrivals: &mut Arrivals) {
         arrivals.add(self, self.last_invalidation.load(Ordering::Acquire));
     }
 
     /// The number of the last item.
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         let queue = self.queue.lock();
         self.done() + queue.items.len() as u64
     }
@@ -256,12 +245,6 @@ impl Outbox {
     /// Keeps room for encoding all items again, while there is no link. Those that were sent still await their answer.
     pub(crate) fn note_lost_link(&self) {
         self.queue.lock().keep_room_after(0);
-    }
-
-    /// Notes that the items which were sent, and are not acknowledged, [are repeats](Parcel::note_repeat) from now on.
-    pub(crate) fn note_repeats(&self) {
-        let queue = self.queue.lock();
-        queue.items.iter().take(queue.sent).for_each(|(parcel, _)| parcel.note_repeat());
     }
 
     /// Has all items sent again, on a new link.
@@ -355,10 +338,6 @@ impl Targets {
 
     pub(crate) fn extend(&mut self, more: &Targets) {
         more.iter().for_each(|outbox| self.add(outbox));
-    }
-
-    pub(super) fn retain(&mut self, is_kept: impl Fn(&Arc<Outbox>) -> bool) {
-        self.0.retain(|outbox| is_kept(outbox));
     }
 
     /// Their nodes, if this one is `me`; `None` if the hub has to find them. They name no process, as this node may not know the present ones.

@@ -88,8 +88,9 @@ impl State {
                 let origin = Origin { node: relayed.node, process: relayed.process, number: relayed.number };
                 self.deliver_release(origin, relayed.client, &relayed.steps, route);
             }
-            _ => {}
+            _ => return,
         }
+        self.note_arrival();
     }
 
     /// Delivers the acknowledged item with this `number` in this node's uplink, unless it has come back. A member of 0.4.0 sends none back.
@@ -114,12 +115,7 @@ impl State {
             // A release may outlive the process that has made it.
             let hold = steps.iter().find_map(|step| step.holds.first().copied());
             let generation = self.outbox_of(origin.node).map_or(0, |outbox| outbox.generation_of(hold));
-            let publisher = Publisher { node: origin.node, client, generation };
-            if route.to.as_ref().is_none_or(|to| to.iter().any(|(node, _)| node == self.cluster.me())) {
-                self.deliver_steps(publisher, steps);
-            } else {
-                self.release_steps(publisher, steps, |_| false);
-            }
+            self.deliver_steps(Publisher { node: origin.node, client, generation }, steps);
         });
     }
 
@@ -191,7 +187,7 @@ mod tests {
         let state = State::new(Default::default(), 1, Default::default());
         let subscriber = state.clients.add(String::new(), String::new(), 0);
         subscriber.set_flag(client_flag::RELIES_ON_MESSAGES, true);
-        state.pubsub.subscribe(Kind::Channel, b"news", &subscriber);
+        state.pubsub.subscribe(Kind::Channel, b"news", &subscriber, 0);
         let publish = |number, day| {
             let messages = vec![Message::published(Kind::Channel, b"news", b"text")];
             let steps = vec![ReleasedRequest { messages, ..ReleasedRequest::default() }];

@@ -1,15 +1,12 @@
 //! The subscriptions of another node's clients, as that node has told them. A message goes only where it is wanted, and
 //! its receivers are counted without asking, which a script could not do.
 
+use super::coverage::Coverage;
 use super::notice::OVERHEAD_BYTES;
 use super::{Kind, hears_events, in_database_zero};
 use crate::memory::{self, Permit};
 use crate::text::glob::Reading;
 use hashbrown::HashMap;
-
-/// For so many ns after a subscription, a node gets all published messages. Programs often take a channel for one job, and
-/// start that job without waiting for the reply to SUBSCRIBE: its result could overtake the news of the subscription.
-const EAGER_NS: u64 = 5_000_000_000;
 
 /// The subscriptions at one node.
 #[derive(Default)]
@@ -19,7 +16,7 @@ pub(crate) struct RemoteSubscribers {
     readings: HashMap<Box<[u8]>, Reading>,
     /// How many names may receive keyspace events.
     for_events: usize,
-    eager_until_ns: u64,
+    pub(super) coverage: Coverage,
     /// Set if there was no memory for the names. The node then gets all messages.
     has_overflowed: bool,
 }
@@ -30,13 +27,10 @@ impl RemoteSubscribers {
         !self.has_overflowed
     }
 
-    /// Notes that `count` clients have this subscription at `now_ns`.
-    pub(super) fn set(&mut self, kind: Kind, name: &[u8], count: usize, now_ns: u64) {
+    /// Notes that `count` clients have this subscription.
+    pub(super) fn set(&mut self, kind: Kind, name: &[u8], count: usize) {
         if !self.is_exact() {
             return;
-        }
-        if count > self.listeners(kind, name) {
-            self.eager_until_ns = now_ns + EAGER_NS;
         }
         match self.counts[kind as usize].get_mut(name) {
             Some(_) if count == 0 => self.remove(kind, name),
@@ -101,9 +95,9 @@ impl RemoteSubscribers {
         receivers
     }
 
-    /// Whether the node is to get a message that is published on `channel` at `now_ns`.
-    pub(super) fn wants_message(&self, kind: Kind, channel: &[u8], now_ns: u64) -> bool {
-        now_ns < self.eager_until_ns || self.receivers(kind, channel) > 0
+    /// Whether the node is to get a message that is published on `channel`.
+    pub(super) fn wants_message(&self, kind: Kind, channel: &[u8]) -> bool {
+        self.coverage >= Coverage::Messages || self.receivers(kind, channel) > 0
     }
 
     /// Whether the node is to get a keyspace event on `channel`.
@@ -111,17 +105,22 @@ impl RemoteSubscribers {
         let is_heard = |channel: &[u8]| self.receivers(Kind::Channel, channel) > 0;
         // A client on the port of a cache knows its database as 0.
         let has_alias = || in_database_zero(channel).is_some_and(|(db, alias)| db != 0 && is_heard(&alias));
-        self.hears_events() && (is_heard(channel) || has_alias())
+        self.coverage == Coverage::Events || (self.hears_events() && (is_heard(channel) || has_alias()))
     }
 
-    /// Whether any subscription may receive keyspace events.
+    /// Whether the node may want any keyspace event.
     pub(super) fn hears_events(&self) -> bool {
-        self.has_overflowed || self.for_events > 0
+        self.has_overflowed || self.for_events > 0 || self.coverage == Coverage::Events
     }
 
     /// Whether there may be any subscription.
-    pub(super) fn hears_any(&self) -> bool {
+    pub(super) fn has_any(&self) -> bool {
         self.has_overflowed || self.counts.iter().any(|all| !all.is_empty())
+    }
+
+    /// Whether the node may want any message or event.
+    pub(super) fn hears_any(&self) -> bool {
+        self.coverage >= Coverage::Messages || self.has_any()
     }
 }
 
@@ -132,23 +131,25 @@ mod tests {
     #[test]
     fn receivers_are_counted_by_name_and_by_pattern() {
         let mut node = RemoteSubscribers::default();
-        node.set(Kind::Channel, b"news", 2, 0);
-        node.set(Kind::Pattern, b"n*", 3, 0);
-        node.set(Kind::Shard, b"news", 4, 0);
+        node.set(Kind::Channel, b"news", 2);
+        node.set(Kind::Pattern, b"n*", 3);
+        node.set(Kind::Shard, b"news", 4);
         assert_eq!([Kind::Channel, Kind::Shard].map(|kind| node.receivers(kind, b"news")), [5, 4]);
-        node.set(Kind::Pattern, b"n*", 0, 0);
+        node.set(Kind::Pattern, b"n*", 0);
         assert_eq!(node.receivers(Kind::Channel, b"news"), 2);
-        assert!(node.wants_message(Kind::Channel, b"other", EAGER_NS - 1));
-        assert!(!node.wants_message(Kind::Channel, b"other", EAGER_NS));
+        assert!(!node.wants_message(Kind::Channel, b"other"));
+        node.coverage = Coverage::Messages;
+        assert!(node.wants_message(Kind::Channel, b"other") && !node.hears_events());
+        assert_eq!(node.receivers(Kind::Channel, b"other"), 0);
     }
 
     #[test]
     fn a_node_gets_only_the_events_that_it_may_hear() {
         let mut node = RemoteSubscribers::default();
-        node.set(Kind::Channel, b"__keyevent@0__:expired", 1, 0);
+        node.set(Kind::Channel, b"__keyevent@0__:expired", 1);
         assert!(node.wants_event(b"__keyevent@0__:expired") && node.wants_event(b"__keyevent@5__:expired"));
         assert!(!node.wants_event(b"__keyevent@0__:set"));
-        node.set(Kind::Channel, b"__keyevent@0__:expired", 0, 0);
+        node.set(Kind::Channel, b"__keyevent@0__:expired", 0);
         assert!(!node.hears_events() && !node.hears_any());
     }
 }

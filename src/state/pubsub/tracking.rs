@@ -34,7 +34,6 @@ pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
 use super::outbox::Outbox;
-use crate::cluster::gateways::is_gateway;
 use crate::cluster::metadata::NodeId;
 use crate::memory::Permit;
 use crate::state::keyspace::Keyspace;
@@ -429,12 +428,7 @@ impl Tracking {
     /// Tells near caches and other nodes that any key of this node may have changed. Another node may have read keys
     /// here after its own part of a flush.
     pub(crate) fn replaced(&self) {
-        // A gateway takes no part in a flush, so nothing else tells its clients in broadcast mode.
-        let is_concerned = |tracker: &&Arc<Tracker>| {
-            tracker.mode != Mode::Broadcast
-                || matches!(tracker.reader(), Reader::Node(node, _) if is_gateway(node))
-        };
-        self.all.read().trackers().filter(is_concerned).for_each(|tracker| tracker.tell_replaced());
+        self.all.read().trackers().for_each(|tracker| tracker.tell_replaced());
     }
 
     /// Whether more than `most` keys are tracked.

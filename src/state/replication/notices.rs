@@ -98,14 +98,6 @@ impl Kept {
         }
     }
 
-    /// Has it sent again.
-    fn repeat(&mut self) {
-        self.sent = None;
-        if let Cargo::Notice(parcel, _) = &self.cargo {
-            parcel.note_repeat();
-        }
-    }
-
     /// Whether a stream that the notice waits for is lost. The outboxes then skip it, as its write may be lost too.
     fn is_lost(&self) -> bool {
         self.sent.as_ref().is_some_and(|(waits, _)| waits.is_lost())
@@ -132,7 +124,6 @@ impl Notices {
             let were_skipped = last.is_lost() || self.kept[0].is_lost();
             if were_skipped && !waits.is_lost() {
                 // The partition no longer uses the lost stream, so no promotion will send them again.
-                self.kept.range_mut(..first_unsent).for_each(Kept::repeat);
                 first_unsent = 0;
             } else if let Some((earlier, _)) = &last.sent
                 && !last.has_arrived()
@@ -316,7 +307,7 @@ impl Replication {
     /// At a new primary: sends all notices that may not have arrived.
     pub(super) fn send_notices_again(&mut self) {
         if let Some(notices) = &mut self.notices {
-            notices.kept.iter_mut().for_each(Kept::repeat);
+            notices.kept.iter_mut().for_each(|kept| kept.sent = None);
             self.send_notices();
         }
     }
@@ -339,9 +330,7 @@ impl Replication {
         let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
         let cargo = if dispatches.items.is_empty() {
             let addresses = Addresses::from_iter(nodes);
-            let parcel = Parcel::routed(item, Route::new(Some(addresses.clone())));
-            parcel.note_repeat();
-            Cargo::Notice(parcel, addresses)
+            Cargo::Notice(Parcel::routed(item, Route::new(Some(addresses.clone()))), addresses)
         } else {
             let items = decode_items(&dispatches.items).ok()?.all.into_iter().zip(&dispatches.addresses);
             let all = items

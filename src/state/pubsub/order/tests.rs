@@ -33,39 +33,43 @@ impl Node {
             messages: vec![message],
             parts: None,
         };
-        self.order.take(&notice, notice.publisher, by, &mut |message| self.heard.push(text_of(message)));
+        self.order.take(&notice, notice.publisher, by, &mut |_, message| self.heard.push(text_of(message)));
     }
 
     fn release(&mut self, by: u64, steps: &[ReleasedRequest]) {
-        self.order.release(client(by), steps, &mut |message| self.heard.push(text_of(message)));
+        self.order.release(client(by), steps, &mut |_, message| self.heard.push(text_of(message)));
     }
 
     /// Gets the releases of these `abandoned` holds.
     fn release_abandoned(&mut self, abandoned: &[(Publisher, Vec<u64>)]) {
         for (Publisher { node, client, .. }, holds) in abandoned {
             let steps = Vec::from_iter(holds.iter().copied().map(step));
-            let deliver = &mut |message: &Message| self.heard.push(text_of(message));
+            let deliver = &mut |_, message: &Message| self.heard.push(text_of(message));
             self.order.release_abandoned(Absentee { node: *node, client: *client }, &steps, deliver);
         }
     }
 }
 
 #[test]
-fn a_pipeline_is_heard_in_its_order_and_holds_up_only_its_keys() {
+fn a_pipeline_is_heard_in_its_order_and_holds_up_nothing_until_its_key_is_written_again() {
     let mut node = Node::default();
     node.event(1, Some(3), 30, "third");
     node.event(1, None, 10, "first");
-    node.event(2, None, 30, "same key");
     node.event(3, None, 40, "other key");
-    assert_eq!(node.heard, ["first", "other key"]);
+    assert_eq!((node.heard.len(), node.order.last_due()), (2, 0));
+    // These two may be answered, and the second may have been sent after that.
+    node.event(2, None, 30, "same key");
+    node.event(3, None, 40, "later");
     let published = ReleasedRequest {
         messages: vec![Message::published(Kind::Channel, b"c", b"second")],
         ..ReleasedRequest::default()
     };
     node.release(1, &[published]);
-    assert_eq!(node.heard[2..], ["second"]);
+    let last_due = node.order.last_due();
+    assert!(node.heard.len() == 2 && node.order.delivered() < last_due);
     node.release(1, &[step(3)]);
-    assert_eq!(node.heard[2..], ["second", "third", "same key"]);
+    assert_eq!(node.heard, ["first", "other key", "second", "third", "same key", "later"]);
+    assert_eq!(node.order.delivered(), node.order.last());
     assert!(node.order.is_empty());
 }
 
@@ -109,7 +113,7 @@ fn the_transaction_of_a_dead_node_waits_for_all_its_parts() {
     };
     let mut node = Node::default();
     let arrive = |node: &mut Node, notice, is_gone| {
-        node.order.take(&notice, notice.publisher, 0, &mut |message| node.heard.push(text_of(message)));
+        node.order.take(&notice, notice.publisher, 0, &mut |_, message| node.heard.push(text_of(message)));
         node.order.check_orphan(client(1), is_gone);
         let abandoned = node.order.take_abandoned();
         node.release_abandoned(&abandoned);

@@ -54,12 +54,11 @@ fn hear_one_order(servers: &[&Server], keys: &[String], meanwhile: impl FnOnce()
     }
 }
 
-/// Sends numbered messages in all shapes. Its keys are its own, as pipelines that cross on keys may lose their order.
-fn publish(mut client: Client, publisher: usize, tags: &[String]) {
-    let keys = Vec::from_iter(tags.iter().map(|tag| format!("{{{tag}}}{publisher}")));
+/// Sends numbered messages in all shapes. Its keys are also those of all other publishers.
+fn publish(mut client: Client, publisher: usize, keys: &[String]) {
     let mut requests = (0..MESSAGES).map(|number| {
         let command = ["PUBLISH news", "PUBLISH notes", "SPUBLISH shard"][number % 3];
-        let keys = [&keys[..0], &keys[..1], &keys[1..2], &keys][number % 4];
+        let keys = [&keys[..0], &keys[..1], &keys[1..2], keys][number % 4];
         let commands = increments_and(keys, &format!("{command} {publisher}-{number}"));
         Shape::ALL[number % Shape::ALL.len()].lines(keys, &commands)
     });

@@ -41,7 +41,6 @@ fn so_it_does_between_gateways() {
     subscribe_amid_pipelines(&Site::of(&cluster), &from, &to);
 }
 
-/// Each request has one partition, and none is in a pipeline, so no notice is held.
 #[test]
 fn a_new_subscriber_misses_nothing_between_the_messages_of_several_publishers() {
     let cluster = Cluster::start_with(3, &CALM);
@@ -51,7 +50,7 @@ fn a_new_subscriber_misses_nothing_between_the_messages_of_several_publishers() 
     let is_done = &AtomicBool::new(false);
     let parts = std::thread::scope(|scope| {
         for (at, server) in servers.iter().enumerate() {
-            let (mut publisher, keys) = (server.connect(), site.key_sets()[at % 2]);
+            let (mut publisher, keys) = (server.connect(), site.key_sets()[at]);
             scope.spawn(move || {
                 for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                     let lines = Shape::ALL[number % 5].lines(keys, &[format!("PUBLISH news {at}:{number}")]);
@@ -70,6 +69,43 @@ fn a_new_subscriber_misses_nothing_between_the_messages_of_several_publishers() 
     for (round, part) in parts.iter().enumerate() {
         let first = all.iter().position(|text| *text == part[0]).expect("all hear it");
         assert_eq!(*part, all[first..][..MESSAGES], "in round {round}");
+    }
+}
+
+#[test]
+fn a_new_subscriber_hears_the_rest_of_the_events_of_a_pipeline() {
+    let cluster = Cluster::start_with(3, &[&CALM[..], &["--notify-keyspace-events", "E$"]].concat());
+    let gateway = gateway(&cluster, &[]);
+    let servers = [&cluster.nodes[0], &gateway, &cluster.nodes[1], &cluster.nodes[2]];
+    let keys = Vec::from_iter((0..10 * MESSAGES).map(|number| format!("key{number}")));
+    let lines = Vec::from_iter(keys.iter().map(|key| format!("SET {key} 1")));
+    for round in 0..ROUNDS {
+        let (mut writer, mut subscriber) = (servers[round % 2].connect(), servers[round / 2 % 4].connect());
+        send(&mut writer, &lines);
+        (0..round).for_each(|_| assert_eq!(says(&mut subscriber, "PING"), "+PONG"));
+        ask(&mut subscriber, "SUBSCRIBE __keyevent@0__:set");
+        assert!(!receive(&mut writer, lines.len()).iter().any(Value::is_error));
+        ask(&mut writer, "SET end 1");
+        let texts = std::iter::repeat_with(|| payload(&subscriber.recv().expect("an event")));
+        let heard = Vec::from_iter(texts.take_while(|text| text != "end"));
+        assert!(keys.ends_with(&heard), "in round {round}: {heard:?}");
+    }
+}
+
+/// A result is published once the job is there, and the program has not waited for its subscription.
+#[test]
+fn the_first_subscriber_of_a_gateway_hears_the_result_of_a_job_that_is_sent_there_next() {
+    let cluster = Cluster::start_with(3, &CALM);
+    for node in &cluster.nodes {
+        let gateway = gateway(&cluster, &["--workers", "1"]);
+        let [mut subscriber, mut producer, mut worker] = [&gateway, &gateway, node].map(Server::connect);
+        assert_eq!(says(&mut subscriber, "PING"), "+PONG");
+        send(&mut subscriber, &["SUBSCRIBE result"]);
+        // The only worker has read the subscription by the time of this reply.
+        assert_eq!(says(&mut producer, "PING"), "+PONG");
+        ask(&mut producer, "LPUSH jobs job");
+        ask(&mut worker, "PUBLISH result done");
+        assert_eq!(hear(&mut subscriber, 2)[1], "done");
     }
 }
 

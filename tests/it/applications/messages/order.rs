@@ -127,8 +127,7 @@ fn events_and_messages_keep_their_order(site: &Site) {
     let mut client = after(site.nodes[0], &["CONFIG SET notify-keyspace-events E$"]);
     let mut subscribers = site.nodes.map(|node| after(node, &["SUBSCRIBE news", "PSUBSCRIBE __keyevent@*"]));
     for shape in Shape::ALL {
-        // The plain writes of a pipeline have no order across nodes.
-        for keys in site.key_sets().into_iter().filter(|keys| shape != Shape::Plain || keys.len() == 1) {
+        for keys in site.key_sets() {
             let commands = keys.iter().flat_map(|key| [format!("INCR {key}"), "PUBLISH news next".into()]);
             shape.run(&mut client, keys, &Vec::from_iter(commands));
             let mut expected: Vec<&str> = keys.iter().flat_map(|key| [key, "next"]).collect();

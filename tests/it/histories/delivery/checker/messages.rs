@@ -84,25 +84,6 @@ fn describe(history: &History, id: MessageId) -> String {
     }
 }
 
-/// Whether the order of keys and of connections leads from the request `later` back to `earlier`, which stands before it in
-/// one pipeline. Pipelines have then changed keys in opposite orders, and no order of messages fits them all.
-fn is_forced_ahead(history: &History, effects: &Effects, later: u64, earlier: u64) -> bool {
-    let from = |number: u64| history.messages.range((number, Topic::Channel)..);
-    let (mut seen, mut left) = (HashSet::new(), vec![later]);
-    while let Some(number) = left.pop() {
-        let Some((_, message)) = from(number).next() else { continue };
-        let of_connection =
-            from(number + 1).find(|(_, next)| next.publisher == message.publisher).map(|(id, _)| id.0);
-        let of_keys = effects
-            .get(&number)
-            .into_iter()
-            .flatten()
-            .filter_map(|(key, at)| history.writes[*key].get(at + 1));
-        left.extend(of_keys.copied().chain(of_connection).filter(|next| seen.insert(*next)));
-    }
-    later != earlier && seen.contains(&earlier)
-}
-
 /// Whether the node of `message` may have been down for the others while its pipeline ran. They do not wait for its order then.
 fn spans_pause(history: &History, message: &Message) -> bool {
     let own = history.messages.values().filter(|other| other.publisher == message.publisher);
@@ -117,20 +98,11 @@ fn spans_pause(history: &History, message: &Message) -> bool {
 
 /// Whether any of the messages that were `heard` should have come after the one with this `id`, by the order of their connection.
 /// The subscriber's own `node` has no excuse in a pause, as it must close its subscribers.
-fn is_overtaken(
-    history: &History,
-    effects: &Effects,
-    id: MessageId,
-    node: usize,
-    heard: &[MessageId],
-) -> bool {
+fn is_overtaken(history: &History, id: MessageId, node: usize, heard: &[MessageId]) -> bool {
     let message = &history.messages[&id];
-    heard.iter().filter_map(|id| history.messages.get_key_value(id)).any(|((number, _), other)| {
-        let is_excused = || {
-            other.sent_us == message.sent_us
-                && ((node != message.node && spans_pause(history, message))
-                    || is_forced_ahead(history, effects, *number, id.0))
-        };
+    heard.iter().filter_map(|id| history.messages.get(id)).any(|other| {
+        let is_excused =
+            || other.sent_us == message.sent_us && node != message.node && spans_pause(history, message);
         other.publisher == message.publisher && other.place > message.place && !is_excused()
     })
 }
@@ -156,23 +128,17 @@ fn check_subscription(
             found.push((Kind::Phantom, id));
             continue;
         };
-        let was_sent_before_confirmation =
-            subscription.confirmed_us.values().all(|at_us| message.sent_us < *at_us);
         let due = due.entry(message.publisher).or_default();
-        // A connection's node keeps the order only for the subscribers that it knows of.
         if message.outcome == Outcome::Done
-            && !was_sent_before_confirmation
             && message.place < *due
-            && is_overtaken(history, effects, id, subscription.node, &subscription.received[..at])
+            && is_overtaken(history, id, subscription.node, &subscription.received[..at])
         {
             found.push((Kind::PublisherOrder, id));
         }
         *due = message.place.max(*due);
-        // Its other partitions may have committed it before the subscriber's node began to listen.
-        let is_heard_in_part = was_sent_before_confirmation && effect.is_some_and(|keys| keys.len() > 1);
         for (&key, &position) in effect.into_iter().flatten() {
             let latest = latest.entry(key).or_default();
-            if position < *latest && !is_heard_in_part {
+            if position < *latest {
                 found.push((Kind::KeyOrder, id));
             }
             *latest = position.max(*latest);
@@ -192,7 +158,7 @@ fn check_subscription(
             found.push((Kind::Missed, id));
         } else if is_acknowledged
             && due.get(&message.publisher).is_some_and(|due| message.place < *due)
-            && is_overtaken(history, effects, id, subscription.node, &subscription.received)
+            && is_overtaken(history, id, subscription.node, &subscription.received)
         {
             found.push((Kind::Gap, id));
         }

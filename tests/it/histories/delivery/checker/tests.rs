@@ -48,24 +48,15 @@ fn messages_must_come_once_and_in_order() {
     assert_eq!(found(heard(&[0, 1, 2, 3]), |_| ()), [Kind::Phantom]);
     assert_eq!(found(heard(&[0, 2, 1]), |_| ()), [Kind::KeyOrder]);
     assert_eq!(found(heard(&[1, 0, 2]), |_| ()), [Kind::PublisherOrder]);
-    assert_eq!(found(heard(&[1, 2, 0]), |it| it.writes[0].insert(0, 2)), [], "the keys leave no other order");
+    assert_eq!(found(heard(&[1, 2, 0]), |it| it.writes[0].insert(0, 2)), [Kind::PublisherOrder]);
 }
 
 #[test]
-fn only_a_request_from_before_the_subscription_may_be_overtaken_by_its_connection() {
-    assert_eq!(found(heard(&[1, 0, 2]), |it| message(it, 0).sent_us = 4), []);
-    assert_eq!(found(heard(&[1, 0, 2]), |it| message(it, 0).sent_us = 5), [Kind::PublisherOrder]);
-}
-
-#[test]
-fn only_a_transaction_on_several_keys_from_before_the_subscription_may_be_overtaken_on_a_key() {
-    let is_older = |it: &mut History| message(it, 1).sent_us = 4;
-    let has_two_keys = |it: &mut History| it.writes.push(vec![1]);
-    assert_eq!(found(heard(&[0, 2, 1]), is_older), [Kind::KeyOrder]);
-    assert_eq!(found(heard(&[0, 2, 1]), has_two_keys), [Kind::KeyOrder]);
+fn a_request_from_before_the_subscription_keeps_its_order_too() {
+    assert_eq!(found(heard(&[1, 0, 2]), |it| message(it, 0).sent_us = 4), [Kind::PublisherOrder]);
     let mut history = heard(&[0, 2, 1]);
-    is_older(&mut history);
-    assert_eq!(found(history, has_two_keys), []);
+    message(&mut history, 1).sent_us = 4;
+    assert_eq!(found(history, |it| it.writes.push(vec![1])), [Kind::KeyOrder]);
 }
 
 #[test]
