@@ -89,7 +89,7 @@ impl Connection {
         let coverage = client.request.put_off.as_ref().map(|it| it.coverage).unwrap_or_default();
         let has_all = !may_have_gap || state.rules_out_gap(&client.shared, coverage).await;
         if !client.shared.is_subscribed() {
-            client.confirm_subscriptions();
+            client.note_reliance();
         }
         has_all
     }
@@ -112,10 +112,7 @@ impl Connection {
     async fn tell_others(&mut self) {
         let state = &self.worker.state;
         match self.client.conditions.messages.as_ref().and_then(|messages| messages.interest) {
-            Some(Interest::More) => {
-                subscriptions::told(state).await;
-                self.client.confirm_subscriptions();
-            }
+            Some(Interest::More) => subscriptions::told(state).await,
             Some(Interest::Less) => {
                 _ = timeout(state.cluster.stretched(UNSUBSCRIBE_TIMEOUT), subscriptions::told(state)).await
             }

@@ -128,7 +128,7 @@ pub(crate) mod client_flag {
     pub(crate) const SENTINEL: u32 = 1 << 21;
     /// Has shown there that it is StackExchange.Redis.
     pub(crate) const STACKEXCHANGE: u32 = 1 << 22;
-    /// Has been told that it is subscribed, and must be closed if it misses a message of another node.
+    /// Has subscribed, and must be closed if it misses a message of another node.
     pub(crate) const RELIES_ON_MESSAGES: u32 = 1 << 30;
     /// It may lack a message, and is being closed.
     pub(crate) const HAS_GAP: u32 = 1 << 29;

@@ -4,7 +4,7 @@ use crate::lists::{element, name};
 use crate::sessions::{self, Session, Workload};
 use crate::sockets::Said;
 use crate::world::{MS, Setting, World};
-use crate::{checks, network};
+use crate::{checks, faults, network};
 
 const PUBLISHER: usize = 0;
 const PRIMARY: usize = 1;
@@ -128,6 +128,25 @@ fn a_subscriber_that_hears_the_start_of_a_pipeline_hears_all_of_it() {
     w.run_ms(5);
     send(&mut w, &publisher, (1..=3).map(|number| format!("PUBLISH news {number}")).collect());
     assert_eq!(Scene { w, publisher, subscriber, key: String::new() }.heard(), [1, 2, 3]);
+}
+
+/// The others drop the second message, as the subscriber's node is down by then.
+#[test]
+fn a_gap_before_the_confirmation_closes_the_subscriber() {
+    let mut w = crate::start_calm(Setting { nodes: 3, ..Setting::with_workload(1, Workload::Messages) });
+    w.run_ms(2000);
+    w.net.stalls.insert((SUBSCRIBER, PRIMARY), w.now + 100 * MS);
+    let (subscriber, publisher) = (sessions::connect_to(&w, SUBSCRIBER), sessions::connect_to(&w, PUBLISHER));
+    let lines = vec!["HELLO 3".into(), "SUBSCRIBE news".into()];
+    sessions::send(&mut w, subscriber.clone(), lines, |_, _| {});
+    w.run_ms(5);
+    send(&mut w, &publisher, vec!["PUBLISH news 1".into()]);
+    w.run_ms(20);
+    faults::isolate(&mut w, SUBSCRIBER, 1500 * MS);
+    send(&mut w, &publisher, vec!["PUBLISH news 2".into()]);
+    w.run_while(|w| w.sessions.open().next().map(String::from));
+    w.run_ms(100);
+    assert!(!subscriber.is_open(&w));
 }
 
 /// The transaction has dropped its message, and its key is not locked yet.

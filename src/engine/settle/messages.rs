@@ -121,8 +121,9 @@ impl Client {
         if !self.hears_other_nodes(state) {
             return;
         }
-        if !state.cluster.is_on() || !(self.shared.is_subscribed() || state.may_have_gap(&self.shared)) {
-            self.confirm_subscriptions();
+        // One that leaves has yet to learn whether it has missed anything.
+        if self.shared.is_subscribed() || !state.may_have_gap(&self.shared) {
+            self.note_reliance();
         }
         if state.cluster.is_on() {
             if change == Interest::More {
@@ -179,8 +180,8 @@ impl Client {
         }
     }
 
-    /// Notes that all nodes know its subscriptions.
-    pub(crate) fn confirm_subscriptions(&self) {
+    /// Notes whether it has to be closed for a gap. That holds from the start of a subscription, even before it is confirmed.
+    pub(crate) fn note_reliance(&self) {
         self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
     }
 

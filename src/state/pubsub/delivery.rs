@@ -176,7 +176,7 @@ impl State {
         !is_checked && (is_up || checked_epoch != 0 || cluster.is_gateway())
     }
 
-    /// Closes the clients that were told that they are subscribed.
+    /// Closes the clients whose subscriptions have begun.
     pub(super) fn close_subscribers(&self) {
         self.with_order(|order, _| self.close_subscribers_of(order));
     }
