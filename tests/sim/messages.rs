@@ -199,7 +199,10 @@ pub fn check(w: &mut World) {
                 && channels.contains(&message.channel)
                 && matches!(message.said, Said::Reply(_))
                 && (session.is_open(w) || is_followed);
-            assert!(!is_due || heard.contains(number), "message {number} is missing at n{at}");
+            assert!(
+                !is_due || heard.contains(number),
+                "message {number} is missing at n{at}, where a subscriber of {arrived} ns has heard {heard:?}"
+            );
         }
     }
 }

@@ -98,10 +98,12 @@ pub fn send(
 
 /// Reads what node `at` has written to its clients.
 pub fn collect(w: &mut World, at: usize) {
-    let mut answered = Vec::new();
+    let (mut answered, mut heard) = (Vec::new(), Vec::new());
     w.nodes[at].process.sockets.0.retain(|socket| {
         let connection = &mut *socket.borrow_mut();
+        let known = connection.pushes.len();
         connection.read();
+        heard.extend(connection.pushes[known..].iter().map(|(_, push)| push.clone()));
         answered.extend(
             connection
                 .pipeline
@@ -109,6 +111,7 @@ pub fn collect(w: &mut World, at: usize) {
         );
         !connection.is_closed && (connection.pipeline.is_some() || Rc::strong_count(socket) > 1)
     });
+    heard.iter().for_each(|push| w.note(|| format!("a client of n{at} hears {push}")));
     for Pipeline { len, mut replies, then, .. } in answered {
         replies.resize(len, Said::Unknown);
         then(w, replies);

@@ -269,7 +269,7 @@ impl State {
     fn route_to(&self, targets: &Targets) -> Route {
         // Without a lease, this node may not know all nodes with subscribers.
         let knows_all = !self.uses_uplink() && self.cluster.has_lease();
-        Route::new(targets.addresses(self.cluster.me()).filter(|_| knows_all))
+        Route::new(targets.addresses(self.cluster.me(), self.follows_map()).filter(|_| knows_all))
     }
 
     fn submit(&self, client: u64, steps: Vec<ReleasedRequest>, route: Route) -> Arrivals {

@@ -340,9 +340,11 @@ impl Targets {
         more.iter().for_each(|outbox| self.add(outbox));
     }
 
-    /// Their nodes, if this one is `me`; `None` if the hub has to find them. They name no process, as this node may not know the present ones.
-    pub(crate) fn addresses(&self, me: NodeId) -> Option<Addresses> {
-        let address = |outbox: &Arc<Outbox>| (outbox.node_or(me), 0);
+    /// Their nodes, if this one is `me`; `None` if the hub has to find them. An item may be repeated long after a node's restart, so
+    /// it names their processes, provided that this node `knows_processes`.
+    pub(crate) fn addresses(&self, me: NodeId, knows_processes: bool) -> Option<Addresses> {
+        let address =
+            |outbox: &Arc<Outbox>| (outbox.node_or(me), if knows_processes { outbox.process() } else { 0 });
         self.iter().all(|outbox| outbox.node != gateways::ALL).then(|| self.iter().map(address).collect())
     }
 

@@ -49,12 +49,15 @@ impl State {
         self.cluster.incarnation().is_some_and(|process| self.cluster.map().runs(self.cluster.me(), process))
     }
 
-    /// Ready once the caching clients have been told what the present map means for them.
+    /// Whether the neighbours have the processes of the present map, and the caching clients have been told what it means for them.
+    pub(crate) fn follows_map(&self) -> bool {
+        !self.cluster.is_on() || self.audience.version.load(Ordering::Acquire) >= self.cluster.version()
+    }
+
+    /// Ready once this node [follows the map](State::follows_map).
     pub(crate) async fn has_followed_map(&self) {
-        let (audience, cluster) = (&self.audience, &self.cluster);
-        let is_done = |_| !cluster.is_on() || audience.version.load(Ordering::Acquire) >= cluster.version();
-        if !is_done(0) {
-            audience.contacts.wait_for(is_done).await;
+        if !self.follows_map() {
+            self.audience.contacts.wait_for(|_| self.follows_map()).await;
         }
     }
 }

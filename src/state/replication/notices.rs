@@ -53,6 +53,8 @@ pub(super) struct Notices {
 pub(crate) struct Draft {
     pub(crate) notice: Notice,
     pub(crate) targets: Targets,
+    /// See [`Targets::addresses`].
+    knows_processes: bool,
 }
 
 /// What an entry has for subscribers, while it may not have arrived.
@@ -64,8 +66,8 @@ struct Kept {
 }
 
 enum Cargo {
-    /// The notice of the entry's write, for the hub, and its nodes with their processes at the time.
-    Notice(Arc<Parcel>, Addresses),
+    /// The notice of the entry's write, for the hub.
+    Notice(Arc<Parcel>),
     /// What this node has passed on as the hub.
     Dispatches { all: Vec<Dispatch>, is_recorded: bool },
 }
@@ -136,7 +138,7 @@ impl Notices {
         for kept in self.kept.range_mut(first_unsent..) {
             let mut arrivals = Arrivals::default();
             match &kept.cargo {
-                Cargo::Notice(parcel, _) => {
+                Cargo::Notice(parcel) => {
                     arrivals = submit(self.uplink.as_ref(), Arc::clone(parcel), &waits);
                     self.arrivals.extend(&arrivals);
                 }
@@ -148,8 +150,8 @@ impl Notices {
 
     fn write(&self, effects: &mut Vec<u8>, arrived: Option<EntryId>, kept: &Kept) {
         match &kept.cargo {
-            Cargo::Notice(parcel, addresses) => {
-                let nodes = addresses.iter().collect();
+            Cargo::Notice(parcel) => {
+                let nodes = parcel.route.to.iter().flat_map(Addresses::iter).collect();
                 effect::write_notices(effects, &Recorded { arrived, notice: Some((&parcel.item, nodes)) });
             }
             Cargo::Dispatches { all, .. } => self.write_dispatches(effects, arrived, kept.entry, all.iter()),
@@ -186,7 +188,7 @@ impl Replication {
     pub(crate) fn draft(&mut self, state: &State) -> &mut Draft {
         self.notices_of(state).draft.get_or_insert_with(|| {
             // A notice that waits holds others up. So all nodes with subscribers need it, or they would get different orders.
-            let mut draft = Draft::default();
+            let mut draft = Draft { knows_processes: state.follows_map(), ..Draft::default() };
             state.add_listeners(&mut draft.targets);
             draft
         })
@@ -239,9 +241,7 @@ impl Replication {
             return;
         };
         draft.notice.entry = Some((partition, entry));
-        let addresses =
-            draft.targets.iter().map(|outbox| (outbox.node_or(notices.me), outbox.process())).collect();
-        let kept = Kept { entry, cargo: Cargo::Notice(seal(draft, notices.me), addresses), sent: None };
+        let kept = Kept { entry, cargo: Cargo::Notice(seal(draft, notices.me)), sent: None };
         notices.prune();
         let arrived = notices.arrived.take();
         notices.write(&mut self.effects, arrived, &kept);
@@ -329,8 +329,7 @@ impl Replication {
         let Some((item, nodes)) = notice else { return Some(()) };
         let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
         let cargo = if dispatches.items.is_empty() {
-            let addresses = Addresses::from_iter(nodes);
-            Cargo::Notice(Parcel::routed(item, Route::new(Some(addresses.clone()))), addresses)
+            Cargo::Notice(Parcel::routed(item, Route::new(Some(Addresses::from_iter(nodes)))))
         } else {
             let items = decode_items(&dispatches.items).ok()?.all.into_iter().zip(&dispatches.addresses);
             let all = items
@@ -382,8 +381,8 @@ fn submit(uplink: Option<&Arc<Outbox>>, parcel: Arc<Parcel>, waits: &Waits) -> A
 }
 
 /// Turns a finished notice of the node `me` into a parcel.
-fn seal(Draft { mut notice, targets }: Draft, me: NodeId) -> Arc<Parcel> {
+fn seal(Draft { mut notice, targets, knows_processes }: Draft, me: NodeId) -> Arc<Parcel> {
     notice.keys = super::sorted_unique(notice.keys);
     notice.messages.shrink_to_fit();
-    Parcel::routed(Item::Notice(notice), Route::new(targets.addresses(me)))
+    Parcel::routed(Item::Notice(notice), Route::new(targets.addresses(me, knows_processes)))
 }
