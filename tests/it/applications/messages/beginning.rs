@@ -1,6 +1,7 @@
 //! A subscription begins at one point of the messages that are under way.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use shoal_testkit::{Server, Value};
 
@@ -15,6 +16,8 @@ use crate::harness::cluster::Cluster;
 const ROUNDS: usize = 24;
 /// The length of a pipeline. Its requests take all shapes on all sets of keys.
 const MESSAGES: usize = 20;
+/// For how long a subscription that has yet to begin holds back the changes at its node.
+const LONGEST_DELAY: Duration = Duration::from_millis(175);
 
 #[test]
 fn a_new_subscriber_hears_the_rest_of_a_pipeline() {
@@ -97,13 +100,20 @@ fn a_new_subscriber_hears_the_rest_of_the_events_of_a_pipeline() {
 fn the_first_subscriber_of_a_gateway_hears_the_result_of_a_job_that_is_sent_there_next() {
     let cluster = Cluster::start_with(3, &CALM);
     for node in &cluster.nodes {
-        let gateway = gateway(&cluster, &["--workers", "1"]);
-        let [mut subscriber, mut producer, mut worker] = [&gateway, &gateway, node].map(Server::connect);
-        assert_eq!(says(&mut subscriber, "PING"), "+PONG");
-        send(&mut subscriber, &["SUBSCRIBE result"]);
-        // The only worker has read the subscription by the time of this reply.
-        assert_eq!(says(&mut producer, "PING"), "+PONG");
-        ask(&mut producer, "LPUSH jobs job");
+        // A subscription delays other clients' changes only for a time, which a busy machine may exceed. Another gateway tries then.
+        let attempt = |_| {
+            let gateway = gateway(&cluster, &["--workers", "1"]);
+            let [mut subscriber, mut producer] = [&gateway; 2].map(Server::connect);
+            assert_eq!(says(&mut subscriber, "PING"), "+PONG");
+            let began = Instant::now();
+            send(&mut subscriber, &["SUBSCRIBE result"]);
+            // The only worker has read the subscription by the time of this reply.
+            assert_eq!(says(&mut producer, "PING"), "+PONG");
+            ask(&mut producer, "LPUSH jobs job");
+            (began.elapsed() < LONGEST_DELAY).then_some((gateway, subscriber))
+        };
+        let mut worker = node.connect();
+        let (_gateway, mut subscriber) = (0..20).find_map(attempt).expect("a gateway is listed in time");
         ask(&mut worker, "PUBLISH result done");
         assert_eq!(hear(&mut subscriber, 2)[1], "done");
     }
