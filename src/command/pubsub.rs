@@ -277,8 +277,10 @@ pub(crate) fn subscribe_to(state: &State, client: &mut Client, kind: Kind, names
             }
             confirm(out, words(kind).0, Some(name), client.subscriptions.counted_with(kind));
         }
+        // No gap may come before it counts as a subscriber.
+        client.note_subscriptions();
+        client.note_reliance(state);
     });
-    client.note_subscriptions();
     client.note_interest(state, Interest::More);
 }
 

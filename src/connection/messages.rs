@@ -88,8 +88,9 @@ impl Connection {
         }
         let coverage = client.request.put_off.as_ref().map(|it| it.coverage).unwrap_or_default();
         let has_all = !may_have_gap || state.rules_out_gap(&client.shared, coverage).await;
+        // One that has left has relied on its messages up to this check.
         if !client.shared.is_subscribed() {
-            client.note_reliance();
+            client.note_reliance(state);
         }
         has_all
     }

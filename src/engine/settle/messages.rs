@@ -121,9 +121,9 @@ impl Client {
         if !self.hears_other_nodes(state) {
             return;
         }
-        // One that leaves has yet to learn whether it has missed anything.
-        if self.shared.is_subscribed() || !state.may_have_gap(&self.shared) {
-            self.note_reliance();
+        // One that leaves may have yet to learn whether it has missed anything.
+        if !state.may_have_gap(&self.shared) {
+            self.note_reliance(state);
         }
         if state.cluster.is_on() {
             if change == Interest::More {
@@ -181,8 +181,11 @@ impl Client {
     }
 
     /// Notes whether it has to be closed for a gap. That holds from the start of a subscription, even before it is confirmed.
-    pub(crate) fn note_reliance(&self) {
-        self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, self.shared.is_subscribed());
+    pub(crate) fn note_reliance(&self, state: &State) {
+        let is_subscribed = self.shared.is_subscribed();
+        if !is_subscribed || self.hears_other_nodes(state) {
+            self.shared.set_flag(client_flag::RELIES_ON_MESSAGES, is_subscribed);
+        }
     }
 
     /// Takes the queries whose markers are in its output, if there are any.

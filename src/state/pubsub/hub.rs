@@ -90,7 +90,9 @@ impl State {
     pub(crate) fn dispatch(&self, origin: Origin, item: Item, route: &Route) -> Option<Dispatch> {
         let mut targets = Targets::default();
         for (node, process) in route.to.iter().flat_map(Addresses::iter) {
-            if let Some(outbox) = self.outbox_of(node).filter(|outbox| outbox.has_process(process)) {
+            // A closed outbox may not know the present process, and has to note what that misses.
+            let takes_it = |outbox: &Arc<Outbox>| outbox.has_process(process) || !outbox.is_open();
+            if let Some(outbox) = self.outbox_of(node).filter(takes_it) {
                 targets.add(&outbox);
             }
         }

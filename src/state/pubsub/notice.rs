@@ -135,7 +135,7 @@ pub(crate) struct Route {
 pub(crate) struct Addresses {
     #[prost(fixed64, repeated, tag = "1")]
     nodes: Vec<NodeId>,
-    /// The process of each, or 0. A later one gets nothing, as its subscribers are newer than the item.
+    /// The process of each, or 0 for any. A later one is not meant, as its subscribers are newer than the item.
     #[prost(fixed64, repeated, tag = "2")]
     processes: Vec<u64>,
 }

@@ -341,7 +341,7 @@ impl Targets {
     }
 
     /// Their nodes, if this one is `me`; `None` if the hub has to find them. An item may be repeated long after a node's restart, so
-    /// it names their processes, provided that this node `knows_processes`.
+    /// it names their processes, provided that this node `knows_processes`. With an outdated one, the hub would drop it.
     pub(crate) fn addresses(&self, me: NodeId, knows_processes: bool) -> Option<Addresses> {
         let address =
             |outbox: &Arc<Outbox>| (outbox.node_or(me), if knows_processes { outbox.process() } else { 0 });

@@ -66,8 +66,9 @@ struct Kept {
 }
 
 enum Cargo {
-    /// The notice of the entry's write, for the hub.
-    Notice(Arc<Parcel>),
+    /// The notice of the entry's write, for the hub, and its nodes with their processes at the time. A replica of 0.4.0 needs those
+    /// even if the parcel names none.
+    Notice(Arc<Parcel>, Addresses),
     /// What this node has passed on as the hub.
     Dispatches { all: Vec<Dispatch>, is_recorded: bool },
 }
@@ -138,7 +139,7 @@ impl Notices {
         for kept in self.kept.range_mut(first_unsent..) {
             let mut arrivals = Arrivals::default();
             match &kept.cargo {
-                Cargo::Notice(parcel) => {
+                Cargo::Notice(parcel, _) => {
                     arrivals = submit(self.uplink.as_ref(), Arc::clone(parcel), &waits);
                     self.arrivals.extend(&arrivals);
                 }
@@ -150,8 +151,8 @@ impl Notices {
 
     fn write(&self, effects: &mut Vec<u8>, arrived: Option<EntryId>, kept: &Kept) {
         match &kept.cargo {
-            Cargo::Notice(parcel) => {
-                let nodes = parcel.route.to.iter().flat_map(Addresses::iter).collect();
+            Cargo::Notice(parcel, addresses) => {
+                let nodes = addresses.iter().collect();
                 effect::write_notices(effects, &Recorded { arrived, notice: Some((&parcel.item, nodes)) });
             }
             Cargo::Dispatches { all, .. } => self.write_dispatches(effects, arrived, kept.entry, all.iter()),
@@ -241,7 +242,9 @@ impl Replication {
             return;
         };
         draft.notice.entry = Some((partition, entry));
-        let kept = Kept { entry, cargo: Cargo::Notice(seal(draft, notices.me)), sent: None };
+        let addresses =
+            draft.targets.iter().map(|outbox| (outbox.node_or(notices.me), outbox.process())).collect();
+        let kept = Kept { entry, cargo: Cargo::Notice(seal(draft, notices.me), addresses), sent: None };
         notices.prune();
         let arrived = notices.arrived.take();
         notices.write(&mut self.effects, arrived, &kept);
@@ -329,7 +332,8 @@ impl Replication {
         let Some((item, nodes)) = notice else { return Some(()) };
         let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
         let cargo = if dispatches.items.is_empty() {
-            Cargo::Notice(Parcel::routed(item, Route::new(Some(Addresses::from_iter(nodes)))))
+            let addresses = Addresses::from_iter(nodes);
+            Cargo::Notice(Parcel::routed(item, Route::new(Some(addresses.clone()))), addresses)
         } else {
             let items = decode_items(&dispatches.items).ok()?.all.into_iter().zip(&dispatches.addresses);
             let all = items

@@ -16,7 +16,7 @@ use crate::harness::cluster::Cluster;
 const ROUNDS: usize = 24;
 /// The length of a pipeline. Its requests take all shapes on all sets of keys.
 const MESSAGES: usize = 20;
-/// For how long a subscription that has yet to begin holds back the changes at its node.
+/// For how long a subscription that has yet to begin holds back the changes at its node: half a gateway's lease.
 const LONGEST_DELAY: Duration = Duration::from_millis(175);
 
 #[test]
