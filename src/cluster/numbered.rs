@@ -10,7 +10,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Encodes the fields of `T` by their numbers, as one string of bytes.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Numbered<T>(pub T);
 
 impl<T: prost::Message> Serialize for Numbered<T> {

@@ -324,11 +324,13 @@ impl<'a> Batch<'a> {
         true
     }
 
-    /// Waits until the replicas have what the batch has changed or read at this node, which has only then taken effect. Other nodes wait
-    /// for that before they answer.
+    /// Waits until the replicas have what the batch has changed or read at this node, which has only then taken effect, and until
+    /// blocked clients have moved what it has pushed. Other nodes wait for that before they answer.
     async fn await_local_changes(&mut self) {
-        if self.client.conditions.waits.is_pending() {
-            let mut waits = self.client.conditions.waits.of_replicas();
+        let all = &mut self.client.conditions.waits;
+        if all.is_pending() || all.has_movers() {
+            let mut waits = all.of_replicas();
+            all.pass_movers_to(&mut waits);
             // The result can be ignored: the replies wait for the same replicas, and report a failure.
             patience::await_until(&self.worker.state.cluster, *self.until, poll_fn(|task| waits.poll(task)))
                 .await;

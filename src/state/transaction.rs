@@ -25,7 +25,7 @@ pub(crate) use ledger::Ledger;
 pub(crate) use ledger::{Claim, Clash, Decision, Prepared, Stage, Terms};
 pub(crate) use locks::Locks;
 pub(crate) use locks::{KeyLocks, Mode, Use, fingerprint};
-pub use messages::{Answer, Ask, Seen, Values};
+pub use messages::{Affected, Answer, Ask, Seen, Values};
 pub(crate) use messages::{CopiedKeys, Event, PartitionChange, Requests, Wanted, WatchedKey};
 pub use order::Place;
 pub(crate) use order::Sequencer;

@@ -164,6 +164,12 @@ pub(super) struct Attempt {
     pub(crate) is_divisible: bool,
     /// Whether its reply waits until all copies have the commit, which frees the memory of what it has deleted.
     pub(crate) awaits_commit: bool,
+    /// Its partitions at the nodes where it has changed a key that a client caches.
+    cached: PartitionSet,
+    /// Whether it has changed a key on which a client is blocked in a move.
+    has_movers: bool,
+    /// Whether it is for a request that may block.
+    pub(crate) is_blocking: bool,
     /// The minimum COUNT for the next step of a SCAN.
     min_scan_count: usize,
     /// If it is combined: for each script that has strayed, the keys that its commands have named.
@@ -272,6 +278,9 @@ impl Attempt {
             declared: None,
             is_divisible: false,
             awaits_commit: false,
+            cached: PartitionSet::default(),
+            has_movers: false,
+            is_blocking: false,
             min_scan_count: 0,
             used_by_strays: Vec::new(),
             used: UsedKeys::default(),

@@ -13,9 +13,10 @@
 
 use super::{Net, OUTCOME_TIMEOUT, RETRY_DELAY, ask};
 use crate::cluster::metadata::NodeId;
+use crate::cluster::numbered::Numbered;
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Ask, Ballot, Place, Record, Status, TransactionId};
+use crate::state::transaction::{Affected, Answer, Ask, Ballot, Place, Record, Status, TransactionId};
 use futures_util::future::{Either, join_all, select};
 use std::pin::pin;
 use std::time::Duration;
@@ -176,6 +177,13 @@ async fn raise_earlier(net: &Net, partitions: PartitionSet, place: Place) -> boo
     true
 }
 
+/// Has `partitions` invalidate what the committed `id` has changed; false if some leave that to their commit.
+pub(super) async fn invalidate(net: &Net, id: TransactionId, partitions: PartitionSet) -> bool {
+    let is_served = primaries(net, partitions).values().fold(partitions, PartitionSet::without).is_empty();
+    let answers = ask_all(net, partitions, |share| Ask::Invalidate(id, share)).await;
+    is_served && answers.iter().all(Answer::is_done)
+}
+
 /// Tells `partitions` to commit `id` with this `record`, and returns the statuses that have results; `None` if some have no node for
 /// too long. If the record has a place, the horizons must have been raised to it.
 pub(super) async fn commit(
@@ -183,11 +191,12 @@ pub(super) async fn commit(
     id: TransactionId,
     mut partitions: PartitionSet,
     record: &Record,
+    awaited: Affected,
 ) -> Option<Statuses> {
     let question = |partitions: PartitionSet| {
         let changes =
             record.changes.iter().filter(|(number, _)| partitions.contains(*number)).cloned().collect();
-        Ask::Commit { id, partitions, place: record.place, changes }
+        Ask::Commit { id, partitions, place: record.place, changes, awaited: Numbered(awaited) }
     };
     let mut statuses = Statuses::new();
     let mut retries = Retries::default();
@@ -238,7 +247,7 @@ pub(super) async fn settle(net: &Net, id: TransactionId, ballot: Ballot) {
             {
                 return;
             }
-            commit(net, id, ballot.partitions, &record).await;
+            commit(net, id, ballot.partitions, &record, Affected::default()).await;
         }
         Some(Verdict::Aborted) => {
             finish(net, id, ballot.partitions, false).await;

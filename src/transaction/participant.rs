@@ -5,12 +5,14 @@
 //! | `step.rs` | admits a step, and leads it through the next three |
 //! | `lock.rs`, `work.rs`, `vote.rs` | take its locks, run its commands, and make its changes durable |
 //! | `finish.rs` | tells how far a transaction has come, and commits or aborts it |
+//! | `affected.rs` | finds the caching and blocked clients that its reply waits for |
 //! | `overdue.rs` | ends the transactions whose coordinator is gone |
 //! | `two_phase.rs` | ends those that an old log has prepared without votes |
 //!
 //! The partitions' ledgers (`state/transaction/ledger.rs`) decide, under the partitions' locks, what is allowed when.
 //! An answer that a commit relies on is sent only once all in-sync replicas have the state that it reports.
 
+mod affected;
 mod ahead;
 mod copy;
 pub(super) mod finish;
@@ -58,9 +60,10 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
         Ask::Poll { id, partitions, place, gives_up } => {
             finish::poll(net, id, partitions, place, gives_up).await
         }
-        Ask::Commit { id, partitions, place, changes } => {
-            finish::commit(net, id, partitions, place, changes).await
+        Ask::Commit { id, partitions, place, changes, awaited } => {
+            finish::commit(net, id, partitions, place, changes, awaited.0.movers).await
         }
+        Ask::Invalidate(id, partitions) => Box::pin(affected::invalidate(net, id, partitions)).await,
         Ask::Earlier(place, partitions) => finish::earlier(net, place, partitions).await,
         Ask::Delegate(delegation) => Box::pin(delegate::run(net, *delegation)).await,
         Ask::Release { id, partitions } => finish::release(net, id, partitions.into_iter().collect()).await,
@@ -245,6 +248,12 @@ impl<'n> Response<'n> {
     /// Serves the blocked clients.
     pub(super) fn wake(&mut self) {
         self.net.worker().serve(std::mem::take(&mut self.ready));
+    }
+
+    /// [`Response::wake`] that makes the answer wait for those which move their element to another key.
+    fn await_movers(&mut self) {
+        self.waits.append(self.net.worker().serve(std::mem::take(&mut self.ready)));
+        self.is_awaited = true;
     }
 
     /// Returns `answer` once the replicas have acknowledged all `waits`; [`Answer::Unknown`] if they do not, or the

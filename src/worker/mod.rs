@@ -24,6 +24,7 @@ use crate::engine::run::blocking;
 use crate::state::State;
 use crate::state::clients::guests::Guests;
 use crate::state::keyspace::partition::ReadyKeys;
+use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
 use corosensei::stack::DefaultStack;
 use shoal_protocol::resp::Output;
@@ -183,12 +184,16 @@ impl Worker {
     }
 
     /// Serves clients that are blocked on keys which have changed otherwise than by a command of this worker.
-    pub(crate) fn serve(&self, ready: ReadyKeys) {
+    /// Returns what a push of these keys has to wait for.
+    pub(crate) fn serve(&self, ready: ReadyKeys) -> Waits {
+        let mut waits = Waits::default();
         if !ready.keys.is_empty() {
             let (mut client, mut out) = (Client::detached(&self.state), Output::default());
             self.with_site(&mut client, &mut out, |context| blocking::serve(context, ready));
+            waits = std::mem::take(&mut client.conditions.waits);
         }
         self.state.settle_tracking();
+        waits
     }
 
     /// This worker's counters.

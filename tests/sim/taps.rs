@@ -251,7 +251,7 @@ fn brief(ask: &Ask, answer: &Answer) -> String {
         other => format!("{number} {other:?}"),
     };
     match answer {
-        Answer::Stepped(stepped) | Answer::Concluded(stepped) | Answer::Voted(stepped) => {
+        Answer::Stepped(stepped) | Answer::Concluded(stepped) | Answer::Voted(stepped, _) => {
             format!("{ask} -> changed {:?}", list(&stepped.changed))
         }
         Answer::Proposed { place, .. } => format!("{ask} -> {place:?}"),

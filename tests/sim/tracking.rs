@@ -4,6 +4,7 @@
 //! - In the end, no client that is still connected has a stale value. It reads no key that it has cached, so it would keep one whose
 //!   invalidation it has missed.
 //! - After an invalidation, no node answers with the old value.
+//! - A client that reads a new value of a transaction has the invalidations of all its keys.
 
 use crate::consensus::place;
 use crate::lists::name;
@@ -12,6 +13,7 @@ use crate::sockets::Said;
 use crate::world::{MS, Setting, World};
 use crate::{checks, expiry};
 use shoal::internals::state::keyspace::partition::partition_of;
+use shoal_testkit::Value;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -149,6 +151,51 @@ fn after_an_invalidation_a_replica_does_not_answer_with_the_old_value() {
         assert!(!cache.socket.borrow().pushes.is_empty(), "{write}: n{cached_at} has no invalidation");
         assert_ne!(exchange(&mut w, &reader, &[&read]), old, "{write}, cached at n{cached_at}");
     }
+}
+
+/// The cached key's primary is slow to hear from the coordinator, or to reach the cache.
+#[test]
+fn a_cache_has_no_old_value_of_a_transaction_beside_a_new_one() {
+    let (writing, primary, caching) = (0, 1, 2);
+    let usual = Setting::with_workload(1, Workload::Messages);
+    let mut w = crate::start_calm(Setting { nodes: 3, copies: 2, witness: None, ..usual });
+    let [cached, other] = [primary, caching].map(|at| {
+        let nth = w.clients.keys.iter().position(|key| checks::serves(&w, at, key.partition));
+        name(&w, "cached", nth.expect("a key of each node"))
+    });
+    let [cache, writer, rival] = [caching, writing, writing].map(|at| sessions::connect_to(&w, at));
+    exchange(&mut w, &cache, &["HELLO 3", "CLIENT TRACKING on"]);
+    let transaction = format!("MULTI;INCR {cached};INCR {other};EXEC");
+    let script = sessions::as_word("redis.call('INCR',KEYS[1]) return redis.call('INCR',KEYS[2])");
+    let writes = [transaction, format!("EVAL {script} 2 {cached} {other}"), "FLUSHALL".into()];
+    let mut checked = 0;
+    for (step, write) in (0..96).zip(writes.iter().cycle()) {
+        let lines = || Vec::from_iter(write.split(';').map(String::from));
+        // In the second half, transactions have just contended for the keys.
+        if step >= 48 {
+            sessions::send(&mut w, rival.clone(), lines(), |_, _| {});
+            exchange(&mut w, &writer, &Vec::from_iter(write.split(';')));
+            w.run_while(|w| w.sessions.open().next().map(String::from));
+        }
+        exchange(&mut w, &cache, &[&format!("MSET {cached} 1 {other} 1")]);
+        let old = Said::Reply(b"$1\r\n1\r\n".into());
+        cache.socket.borrow_mut().pushes.clear();
+        sessions::send(&mut w, writer.clone(), lines(), |_, (_, replies)| assert!(replies.are_complete()));
+        let way = if step % 2 == 0 { (writing, primary) } else { (primary, caching) };
+        w.after(step % 48 * MS / 8, move |w| _ = w.net.stalls.insert(way, w.now + 30 * MS));
+        // The key is read while the write is on its way, so an ordered one may have proposed its place by then.
+        let is_cached = exchange(&mut w, &cache, &[&format!("GET {cached}")]) == old;
+        let read = format!("GET {other}");
+        assert!((0..1000).any(|_| exchange(&mut w, &cache, &[&read]) != old), "{write} has not run");
+        let is_of_cached = |keys: &[Value]| keys.iter().all(|key| key.text() == Some(cached.as_bytes()));
+        let is_told =
+            cache.socket.borrow().pushes.iter().any(|(_, push)| is_of_cached(push.items()[1].items()));
+        assert!(is_told || !is_cached, "{write} in step {step}");
+        checked += usize::from(is_cached);
+        w.run_while(|w| w.sessions.open().next().map(String::from));
+        w.run_ms(40);
+    }
+    assert!(checked > 24, "only {checked} reads came before their write");
 }
 
 /// A witness takes part in a flush, but has no partition whose commit would tell it when that has taken effect.

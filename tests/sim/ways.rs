@@ -74,12 +74,12 @@ impl Way {
             Status::Aborted | Status::Open => false,
         };
         Some(match (ask, answer) {
-            (Ask::Step(step), Answer::Voted(_) | Answer::Proposed { .. })
+            (Ask::Step(step), Answer::Voted(..) | Answer::Proposed { .. })
                 if step.work.iter().any(watches) =>
             {
                 Way::Watched
             }
-            (Ask::Step(_), Answer::Voted(_)) => Way::Locked,
+            (Ask::Step(_), Answer::Voted(..)) => Way::Locked,
             (Ask::Step(step), Answer::Stepped(_)) if step.work.iter().any(mirrors) => Way::Mirrored,
             (Ask::Step(step), Answer::Concluded(_)) if step.end == End::Release => Way::ReadOnly,
             (Ask::Commit { place: Some(_), .. }, Answer::Statuses(all)) if all.iter().any(has_results) => {

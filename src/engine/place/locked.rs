@@ -7,6 +7,7 @@
 
 use crate::engine::client::Client;
 use crate::engine::context::Flow;
+use crate::engine::keys::tracking::Tracked;
 use crate::engine::table::command::{Command, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::selected;
@@ -298,8 +299,8 @@ fn pass(
     let mut horizon = Place::LAST;
     let clash = worst_within(all, held, &mut waits, || {
         // Removing an expired key has to wait for all ordered transactions. Even one that comes after this request may
-        // run at a time at which the key was still alive.
-        if has_expired() {
+        // run at a time at which the key was still alive. So has caching a key, as they count on nobody doing that.
+        if has_expired() || client.tracking.as_ref().is_some_and(Tracked::is_wanted) {
             manner = Manner::Draining;
             return Place::LAST;
         }

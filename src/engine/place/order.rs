@@ -224,7 +224,9 @@ pub(crate) fn when(context: &mut RequestContext, grouping: Grouping, request: &i
 fn decide(state: &State, client: &mut Client, grouping: Grouping, request: &impl Keyed) -> When {
     client.pipeline.order.unconfirmed.take_if(|_| !client.conditions.waits.is_pending());
     let unconfirmed = client.pipeline.order.unconfirmed;
-    if unconfirmed.is_some_and(|partition| partition.is_none() || partition != grouping.partition) {
+    if unconfirmed.is_some_and(|partition| partition.is_none() || partition != grouping.partition)
+        || awaits_mover(client)
+    {
         return When::Afterwards;
     }
     let is_first = client.pipeline.forwarded.is_empty();
@@ -330,7 +332,14 @@ pub(super) fn when_keyless(client: &Client, command: &Command) -> When {
 pub(crate) fn has_unfinished(client: &Client) -> bool {
     !client.pipeline.forwarded.is_empty()
         || client.unconfirmed.has_reads()
+        || awaits_mover(client)
         || (client.pipeline.order.unconfirmed.is_some() && client.conditions.waits.is_pending())
+}
+
+/// Whether a blocked client has yet to move what `client` has pushed. The requests of other nodes cannot be held back.
+#[inline]
+fn awaits_mover(client: &Client) -> bool {
+    client.conditions.waits.has_movers() && !client.is_peer()
 }
 
 /// Whether a command neither depends on the requests before it nor affects them, as PING and MULTI.

@@ -336,7 +336,7 @@ fn offer(
             Some(_) => {
                 // A move also fills a key that no promise covers, so the push is answered only afterwards.
                 if let Some(hold) =
-                    promises::make(context.state, partition, waiter).filter(|_| command.keys.len() > 1)
+                    promises::make(context.state, partition, waiter).filter(|_| behind::moves(waiter))
                 {
                     context.client.conditions.waits.add_mover(hold.ticket());
                 }

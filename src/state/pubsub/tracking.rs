@@ -33,7 +33,7 @@ pub(crate) use tracker::Tracker;
 pub(crate) use tracker::{Redirect, push_invalidation};
 
 use super::notice::Change;
-use super::outbox::Outbox;
+use super::outbox::{Arrivals, Outbox};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Permit;
 use crate::state::keyspace::Keyspace;
@@ -169,6 +169,12 @@ impl Tracking {
     pub(crate) fn is_broadcast(&self, key: &[u8]) -> bool {
         self.broadcasting.load(Ordering::Relaxed) > 0
             && self.all.read().prefixes().listeners(key).next().is_some()
+    }
+
+    /// Whether a client of any node may cache `key`, which is in this `partition`.
+    #[inline]
+    pub(crate) fn is_cached(&self, partition: &Partition, key: &[u8]) -> bool {
+        self.is_active() && (partition.tracked.has_key(key) || self.is_broadcast(key))
     }
 
     /// The tracker of the connection `id`.
@@ -429,6 +435,13 @@ impl Tracking {
     /// here after its own part of a flush.
     pub(crate) fn replaced(&self) {
         self.all.read().trackers().for_each(|tracker| tracker.tell_replaced());
+    }
+
+    /// What has to arrive before other nodes know all that their trackers have been told.
+    pub(crate) fn on_its_way(&self) -> Arrivals {
+        let mut arrivals = Arrivals::default();
+        self.all.read().trackers().for_each(|tracker| tracker.flush(&mut arrivals));
+        arrivals
     }
 
     /// Whether more than `most` keys are tracked.

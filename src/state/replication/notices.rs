@@ -317,7 +317,7 @@ impl Replication {
 
     /// Makes a reply wait for all notices and invalidations so far.
     #[inline]
-    pub(super) fn add_arrivals(&self, waits: &mut Waits) {
+    pub(crate) fn add_arrivals(&self, waits: &mut Waits) {
         if let Some(notices) = &self.notices {
             waits.add_arrivals(&notices.arrivals);
         }

@@ -108,6 +108,20 @@ impl Waits {
         self.rare.get_or_insert_default().movers.push(ticket);
     }
 
+    /// Whether the reply waits for such a client.
+    #[inline]
+    pub(crate) fn has_movers(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| !rare.movers.is_empty())
+    }
+
+    /// Leaves the waits for such clients to `other`.
+    pub(crate) fn pass_movers_to(&mut self, other: &mut Waits) {
+        self.rare
+            .iter_mut()
+            .flat_map(|rare| rare.movers.drain(..))
+            .for_each(|ticket| other.add_mover(ticket));
+    }
+
     /// Makes the reply wait until these messages or invalidations have arrived.
     pub(crate) fn add_arrivals(&mut self, arrivals: &Arrivals) {
         if !arrivals.are_done() {

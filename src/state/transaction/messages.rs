@@ -3,6 +3,7 @@
 //! Links and the log identify variants and fields by their position. So unused ones stay, and new ones go at the end.
 
 use super::{Delegation, Place, Queued, Queueing, Status, Step, Stepped, TransactionId, WaitId, wire};
+use crate::cluster::numbered::Numbered;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::pubsub::census::Query;
 use crate::state::replication::read_leases::{Grant, Renewal};
@@ -225,6 +226,8 @@ pub enum Ask {
         place: Option<Place>,
         /// The changes that its decider has worked out for these partitions.
         changes: Vec<(u8, PartitionChange)>,
+        /// If it has [movers](Affected::movers), the answer waits until they have had their turn.
+        awaited: Numbered<Affected>,
     },
     /// Run and commit a transaction in its turn, and answer [`Answer::Statuses`].
     Delegate(Box<Delegation>),
@@ -243,6 +246,9 @@ pub enum Ask {
     Census(Vec<Query>),
     /// From a gateway: count the requests for the keys with this prefix in this database for a while, and answer [`Answer::Measured`].
     Trial(usize, Vec<u8>),
+    /// Invalidate what this committed transaction has changed in these partitions, and keep its locks. Answer [`Answer::Done`] once the
+    /// nodes of the caching clients have heard of it.
+    Invalidate(TransactionId, PartitionSet),
 }
 
 /// How much of their values the copies of keys have.
@@ -332,7 +338,7 @@ pub enum Answer {
     /// The node's clients are paused; nothing was done.
     Paused,
     /// The step was carried out, and its votes are durable.
-    Voted(Stepped),
+    Voted(Stepped, Numbered<Affected>),
     /// The step of an ordered transaction was carried out. Its votes are on their way to the replicas.
     Proposed {
         /// Its results.
@@ -354,6 +360,17 @@ pub enum Answer {
     Granted(Box<Grant>),
     /// The reply to each query, in RESP.
     Replies(Vec<serde_bytes::ByteBuf>),
+}
+
+/// The other clients for whom the reply to a transaction has to wait.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Affected {
+    /// Whether any may cache a key that it has changed.
+    #[prost(bool, tag = "1")]
+    pub(crate) caches: bool,
+    /// Whether any is blocked in a move from such a key.
+    #[prost(bool, tag = "2")]
+    pub(crate) movers: bool,
 }
 
 impl Answer {

@@ -10,7 +10,7 @@ use super::{Abort, Attempt, Phase, Way};
 use crate::cluster::metadata::NodeId;
 use crate::state::cluster::gateways::FORGET_NS;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::state::transaction::{Answer, Ask, Ballot, End, Record, Stepped};
+use crate::state::transaction::{Affected, Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
 use crate::transaction::{ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, forgetting, within};
 use futures_util::future::join_all;
@@ -93,6 +93,8 @@ impl Attempt {
         let silent = self.vote(ballot).await?;
         if !silent.is_empty() {
             Box::pin(self.recover_results(ballot, &silent)).await?;
+            // Their records do not say whom it affects.
+            (self.awaits_commit, self.has_movers) = (true, true);
         }
         // A single partition has committed with its vote. Several keep their locks until they are told, so the client
         // can be answered before that: its next request waits for these locks.
@@ -193,15 +195,21 @@ impl Attempt {
     }
 
     /// Tells the `uncommitted` partitions to commit with this `record`, after which all may forget the transaction.
-    /// That goes on in the background, unless the reply has to wait for an announcement, or [for memory](Attempt::awaits_commit).
+    /// Cached keys are invalidated first (`participant/affected.rs`). The rest goes on in the background, unless the reply has to
+    /// wait for an announcement, a blocked move, or [the commit](Attempt::awaits_commit).
     pub(super) async fn finish(&self, ballot: Ballot, uncommitted: PartitionSet, record: Record) {
         let net = Rc::clone(self.net());
-        let id = self.id;
+        let (id, cached) = (self.id, self.cached);
         let running = self.running.clone();
-        let is_awaited = self.messages.announcement.is_some() || self.awaits_commit;
-        let (done, finished) = is_awaited.then(oneshot::channel::<()>).unzip();
+        // The promise to a blocked client lasts until its own move has ended, so two opposite moves would wait for each other.
+        let awaited = Affected { movers: self.has_movers && !self.is_blocking, ..Affected::default() };
+        let is_awaited = self.messages.announcement.is_some() || self.awaits_commit || awaited.movers;
+        let (mut done, finished) = (is_awaited || !cached.is_empty()).then(oneshot::channel::<()>).unzip();
         let finishing = async move {
-            if outcome::commit(&net, id, uncommitted, &record).await.is_some() {
+            if !cached.is_empty() && Box::pin(outcome::invalidate(&net, id, cached)).await && !is_awaited {
+                drop(done.take());
+            }
+            if outcome::commit(&net, id, uncommitted, &record, awaited).await.is_some() {
                 forgetting::schedule(&net, id, ballot.partitions);
             }
             drop((running, done));

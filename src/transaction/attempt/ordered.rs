@@ -8,7 +8,7 @@ use super::commit::{CommitError, results_of};
 use super::{Abort, Attempt, Phase, Slot};
 use crate::engine::record::report::Detail;
 use crate::state::transaction::{
-    Answer, Ask, Ballot, Call, Delegation, End, Mode, Output, Place, Record, Status, Stepped,
+    Affected, Answer, Ask, Ballot, Call, Delegation, End, Mode, Output, Place, Record, Status, Stepped,
 };
 use crate::transaction::delegate::Delegated;
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
@@ -43,7 +43,7 @@ impl Attempt {
                 record
             }
         };
-        let statuses = outcome::commit(self.net(), self.id, ballot.partitions, &record)
+        let statuses = outcome::commit(self.net(), self.id, ballot.partitions, &record, Affected::default())
             .await
             .ok_or(CommitError::Unknown)?;
         forgetting::schedule(self.net(), self.id, ballot.partitions);

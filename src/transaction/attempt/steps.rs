@@ -7,6 +7,7 @@
 use super::mirror::MIRROR;
 use super::{Abort, Attempt, Member, Way};
 use crate::cluster::metadata::NodeId;
+use crate::cluster::numbered::Numbered;
 use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Answer, Ask, End, Patience, Step, Stepped, Work};
@@ -200,7 +201,13 @@ impl Attempt {
             self.note_contended(keys);
         }
         let refusal = match answer {
-            Answer::Stepped(stepped) | Answer::Concluded(stepped) | Answer::Voted(stepped) => {
+            Answer::Stepped(stepped) | Answer::Concluded(stepped) => return self.note_stepped(node, stepped),
+            Answer::Voted(stepped, Numbered(affected)) => {
+                self.has_movers |= affected.movers;
+                if affected.caches {
+                    let partitions = self.enlisted(node).partitions;
+                    self.cached.extend(&partitions);
+                }
                 return self.note_stepped(node, stepped);
             }
             Answer::Proposed { stepped, .. } => return self.note_stepped(node, *stepped),

@@ -38,6 +38,7 @@ impl Coordinator<'_> {
         let is_plain = !state.warm.is_on() && !self.client.imports;
         attempt.is_optimistic = !self.has_conflicted && !plan.has_unnamed;
         attempt.is_exclusive = self.has_lost_locks;
+        attempt.is_blocking = request.may_wait();
         // A function call may wait for its library only while it holds no locks, so libraries are borrowed first.
         for (row, args) in request.requests.iter().filter(|(row, _)| row.is(Fact::CallsFunction)) {
             Box::pin(script::borrow_library(attempt, row, args.as_args(), &mut self.foresight)).await?;

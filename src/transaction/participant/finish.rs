@@ -29,7 +29,7 @@ use std::time::Duration;
 const TURN_TIMEOUT_NS: u64 = 100_000_000;
 
 /// Locks those of the `partitions` that this node serves.
-async fn enter_served(net: &Net, partitions: PartitionSet) -> Held<'_> {
+pub(super) async fn enter_served(net: &Net, partitions: PartitionSet) -> Held<'_> {
     let mut held = enter(net, partitions).await;
     let has_lease = net.worker().state.cluster.has_lease();
     held.retain(|(_, partition)| has_lease && leads(partition));
@@ -145,6 +145,7 @@ pub(super) async fn commit(
     partitions: PartitionSet,
     place: Option<Place>,
     changes: Vec<(u8, PartitionChange)>,
+    awaits_movers: bool,
 ) -> Answer {
     let mut response = Response::new(net);
     // A commit that a power cut loses is recovered from the votes, so it need not wait for the disk. Only forgetting
@@ -167,6 +168,9 @@ pub(super) async fn commit(
         }
     }
     drop(runner);
+    if awaits_movers {
+        response.await_movers();
+    }
     match place {
         Some(_) => response.confirm_turn(id, committed, Answer::Statuses(statuses)).await,
         None => response.confirm_batched(Answer::Statuses(statuses)).await,

@@ -11,7 +11,7 @@ use crate::state::cluster::awaited;
 use crate::state::cluster::gateways::{Presence, Question};
 use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys};
 use crate::state::search::Owner;
-use crate::state::transaction::{Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
+use crate::state::transaction::{Affected, Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
 use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
@@ -159,7 +159,7 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
         statuses.values().filter(|status| matches!(status, Status::Committed(_))).filter_map(Status::record);
     let may_forget = match records.find(|record| !record.is_decided_elsewhere) {
         // A commit does not wait for the partners' disks, so a poll follows, which does.
-        Some(record) if outcome::commit(net, id, partners, record).await.is_some() => {
+        Some(record) if outcome::commit(net, id, partners, record, Affected::default()).await.is_some() => {
             let polled = outcome::poll(net, id, partners).await;
             polled.len() == partners.iter().count()
                 && !polled.values().any(|status| matches!(status, Status::Voted(_)))

@@ -2,7 +2,7 @@
 //! it.
 
 use super::work::Runner;
-use super::{Response, ahead, copy, enter, lock, serves, vote, warm};
+use super::{Response, affected, ahead, copy, enter, lock, serves, vote, warm};
 use crate::config::features::Features;
 use crate::engine::admit::disk::{Obstacle, obstacle_to_writes};
 use crate::engine::keys::tracking::Tracked;
@@ -52,7 +52,7 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
     };
     let stepped = std::mem::take(&mut runner.stepped);
     let waits = std::mem::take(&mut runner.waits);
-    let syncs = !runner.is_divisible;
+    let (syncs, has_copied_cached) = (!runner.is_divisible, runner.has_copied_cached);
     drop(runner);
     let is_time_too_early = step.now_ms.is_some_and(|now_ms| stepped.now_ms > now_ms);
     if is_time_too_early && matches!(step.end, End::Vote(ballot) if !ballot.is_ordered) {
@@ -89,7 +89,10 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
         }
         End::Vote(_) if !may_defer(state, step.id, &held, &deferred) => Answer::Paused,
         End::Vote(ballot)
-            if ballot.is_ordered && disturbs_blocked(state, step.id, ballot, &held, &deferred) =>
+            if ballot.is_ordered
+                && (has_copied_cached
+                    || affected::may_change_cached(state, step.id, &held, &deferred)
+                    || disturbs_blocked(state, step.id, ballot, &held, &deferred)) =>
         {
             Answer::Paused
         }
@@ -100,6 +103,9 @@ pub(super) async fn take(net: &Net, mut step: Step) -> Answer {
         End::Unused1 | End::Unused2 => Answer::Refused,
     };
     drop(held);
+    if matches!((step.end, &answer), (End::Vote(_), Answer::Concluded(_))) {
+        response.await_movers();
+    }
     response.confirm(answer).await
 }
 

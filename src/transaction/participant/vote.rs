@@ -1,8 +1,9 @@
 //! Ends the last step of a transaction: its partitions vote for it, or are released if it has only read.
 
-use super::Response;
 use super::lock::MAX_REPORTED_KEYS;
 use super::step::Deferred;
+use super::{Response, affected};
+use crate::cluster::numbered::Numbered;
 use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::keyspace::Held;
@@ -54,6 +55,7 @@ pub(super) fn cast(
         partition.ledger_mut().decisions.insert(step.id, decision);
         return Answer::Concluded(stepped);
     }
+    let affected = affected::by_changes(response.state(), step.id, held);
     for (number, partition) in held {
         let vote = Vote {
             ballot,
@@ -63,7 +65,7 @@ pub(super) fn cast(
         };
         response.prepare(step, (*number, partition), vote);
     }
-    Answer::Voted(stepped)
+    Answer::Voted(stepped, Numbered(affected))
 }
 
 /// Proposes a place for the ordered transaction of `step`, and has the `held` partitions vote for running the

@@ -1,5 +1,6 @@
 //! Does the work of a transaction, undoably: on the partitions of a participant, or on a coordinator's copies of them.
 
+use super::affected;
 use super::copy::{are_small, copy_keys, touch_keys, wanted_of};
 use crate::engine::client::Client;
 use crate::engine::error::{REPLY_TOO_LARGE, TAKES_TOO_MUCH};
@@ -38,6 +39,8 @@ pub(in crate::transaction) struct Runner {
     is_combined: bool,
     /// See [`Work::Divisible`].
     pub(crate) is_divisible: bool,
+    /// Whether it has copied a key that a client caches, in order to change it.
+    pub(crate) has_copied_cached: bool,
     /// Whether a command has been refused for lack of memory.
     has_lacked_memory: bool,
     pub(crate) stepped: Stepped,
@@ -55,6 +58,7 @@ impl Runner {
             replies: HeldReplies::default(),
             is_combined: false,
             is_divisible: false,
+            has_copied_cached: false,
             has_lacked_memory: false,
             stepped: Stepped::default(),
             waits: Waits::default(),
@@ -297,6 +301,10 @@ impl Runner {
             touch_keys(state, partition, wanted, now_ms);
         }
         let copies = copy_keys(partition, wanted, &keys, is_wanted, values, now_ms, &encoding::limits(state));
+        self.has_copied_cached |= wanted
+            .keys
+            .iter()
+            .any(|key| affected::locks_cached(state, self.id, partition, wanted.reads.db, key));
         if let Some(Tracked { tracker, .. }) = &self.client.tracking {
             for key in &wanted.keys {
                 state.tracking.remember(partition, key, tracker.reader());

@@ -126,24 +126,36 @@ pub(crate) fn of_step(
 
 /// Whether a client is blocked on `key`. Guests that have only looked at it do not count.
 pub(crate) fn has_sleeper(partition: &Partition, db: usize, key: &[u8]) -> bool {
-    first_sleeper(partition, db, key).is_some()
+    sleepers(partition, db, key).next().is_some()
 }
 
-/// Whether `call` could take or change what a blocked client should get from an earlier request.
+/// Whether any of them moves its element to another key.
+#[inline]
+pub(crate) fn has_mover(partition: &Partition, db: usize, key: &[u8]) -> bool {
+    sleepers(partition, db, key).any(moves)
+}
+
+/// Whether `call` could take or change what a blocked client should get from an earlier request, or has one fill a key for a later one.
 pub(crate) fn disturbs(state: &State, call: &Call, held: &Held<'_>) -> bool {
     let (db, args) = (call.db, call.args.as_args());
     let Ok(Row { command, .. }) = table::find_sent(args) else { return false };
     let in_key = |partition: &Partition, key: &[u8]| {
-        let portion = portion(first_sleeper(partition, db, key)?, None);
-        (!spares(state, partition, (db, key), command, args, portion)).then_some(())
+        let sleeper = sleepers(partition, db, key).next()?;
+        let is_spared = spares(state, partition, (db, key), command, args, portion(sleeper, None));
+        (!is_spared || has_mover(partition, db, key)).then_some(())
     };
     find_in_keys(state, db, command, args, held, in_key).is_some()
 }
 
-fn first_sleeper<'p>(partition: &'p Partition, db: usize, key: &[u8]) -> Option<&'p Waiter> {
+/// Whether `waiter` moves its element to another key.
+pub(super) fn moves(waiter: &Waiter) -> bool {
+    table::by_number(waiter.row).command.keys.len() > 1
+}
+
+fn sleepers<'p>(partition: &'p Partition, db: usize, key: &[u8]) -> impl Iterator<Item = &'p Waiter> {
     let sleeps =
         |waiter: &&Waiter| !waiter.is_over() && waiter.standing().is_none_or(|it| it == Standing::Asleep);
-    partition.waiters(db, key).map(|waiter| &**waiter).find(sleeps)
+    partition.waiters(db, key).map(|waiter| &**waiter).filter(sleeps)
 }
 
 /// The first result of `look` at the keys of a request.

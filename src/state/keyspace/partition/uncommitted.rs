@@ -66,6 +66,8 @@ pub(crate) struct Uncommitted {
     pub(super) attached: Vec<DbKey>,
     /// The keys whose watchers and caching clients are yet to be told.
     changed: Vec<(DbKey, Author)>,
+    /// Whether the caching clients have been told already, ahead of the commit.
+    is_invalidated: bool,
     /// The flags to raise for the watched keys of databases that were cleared or swapped.
     pub(super) watchers: Vec<Arc<AtomicBool>>,
     /// If it includes a flush: whether caching clients have been told of that. All partitions of the node share this.
@@ -357,17 +359,18 @@ impl Partition {
         if uncommitted.owner.is_some() {
             self.remember_again(&uncommitted);
         }
-        if let Some(is_told) = uncommitted.flush.take() {
-            state.tracking.clear(self);
-            if !is_told.swap(true, Ordering::Relaxed) {
-                state.tracking.clear_free(&state.keyspace);
-                state.tracking.flushed();
-            }
-        }
-        let Uncommitted { log, removed, changed, watchers, events, effects, .. } = &mut *uncommitted;
+        self.invalidate_flushed(state, &mut uncommitted);
+        let Uncommitted { log, removed, changed, is_invalidated, watchers, events, effects, .. } =
+            &mut *uncommitted;
         removed.iter().for_each(|(db, h)| self.dbs[*db].count_removal(*h));
         watchers.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
-        changed.iter().for_each(|((db, key), by)| state.announce_change(self, *db, key, *by));
+        for ((db, key), by) in &*changed {
+            if *is_invalidated {
+                self.touch(*db, key);
+            } else {
+                state.announce_change(self, *db, key, *by);
+            }
+        }
         state.notify_all(self, events);
         for undo in log.drain(..) {
             match undo {
@@ -379,6 +382,35 @@ impl Partition {
         let effects = std::mem::take(effects);
         spare::give_back(uncommitted);
         effects
+    }
+
+    /// Tells the caching clients of what the committed transaction `id` has changed, while its keys stay locked. The replicas have its
+    /// vote, and so answer for none of them. Returns whether that includes a flush; `None` if its changes are not in place.
+    pub(crate) fn invalidate_changes(&mut self, state: &State, id: TransactionId) -> Option<bool> {
+        let claim = self.ledger_mut().claim_mut(id)?;
+        let has_no_change = claim.prepared()?.change.effects.is_empty();
+        let Some(mut uncommitted) = claim.uncommitted.take() else { return has_no_change.then_some(false) };
+        let is_flush = uncommitted.flush.is_some();
+        self.invalidate_flushed(state, &mut uncommitted);
+        if !std::mem::replace(&mut uncommitted.is_invalidated, true) {
+            uncommitted
+                .changed
+                .iter()
+                .for_each(|((db, key), by)| state.tracking.changed(self, *db, key, *by));
+        }
+        self.ledger_mut().claim_mut(id).expect("it was there").uncommitted = Some(uncommitted);
+        Some(is_flush)
+    }
+
+    /// Tells the caching clients if these `uncommitted` changes include a flush.
+    fn invalidate_flushed(&mut self, state: &State, uncommitted: &mut Uncommitted) {
+        if let Some(is_told) = uncommitted.flush.take() {
+            state.tracking.clear(self);
+            if !is_told.swap(true, Ordering::Relaxed) {
+                state.tracking.clear_free(&state.keyspace);
+                state.tracking.flushed();
+            }
+        }
     }
 
     /// Remembers the changes of a distributed transaction under the entry that commits them. Others have been sent since they were made.

@@ -49,6 +49,10 @@ impl ReaderTable {
         self.keys().next().map(Box::from)
     }
 
+    pub(super) fn has_key(&self, key: &[u8]) -> bool {
+        !self.keys.is_empty() && self.keys.find(wide_hash(key), |(other, _)| **other == *key).is_some()
+    }
+
     pub(super) fn contains(&self, key: &[u8], reader: Reader) -> bool {
         let found = self.keys.find(wide_hash(key), |(other, _)| **other == *key);
         found.is_some_and(|(_, readers)| readers.contains(&reader))

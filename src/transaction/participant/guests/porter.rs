@@ -81,7 +81,7 @@ impl Porter {
             stay.bell.origin.note_lapse(since_ns);
             // A panic in one of their commands must not end the porter.
             let worker = Rc::clone(self.net.worker());
-            self.net.spawn(Box::pin(async move { worker.serve(lapsed) }));
+            self.net.spawn(Box::pin(async move { drop(worker.serve(lapsed)) }));
         }
     }
 }

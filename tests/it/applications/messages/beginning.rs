@@ -101,7 +101,8 @@ fn the_first_subscriber_of_a_gateway_hears_the_result_of_a_job_that_is_sent_ther
     let cluster = Cluster::start_with(3, &CALM);
     for node in &cluster.nodes {
         // A subscription delays other clients' changes only for a time, which a busy machine may exceed. Another gateway tries then.
-        let attempt = |_| {
+        let mut worker = node.connect();
+        let is_heard = |_| {
             let gateway = gateway(&cluster, &["--workers", "1"]);
             let [mut subscriber, mut producer] = [&gateway; 2].map(Server::connect);
             assert_eq!(says(&mut subscriber, "PING"), "+PONG");
@@ -110,12 +111,15 @@ fn the_first_subscriber_of_a_gateway_hears_the_result_of_a_job_that_is_sent_ther
             // The only worker has read the subscription by the time of this reply.
             assert_eq!(says(&mut producer, "PING"), "+PONG");
             ask(&mut producer, "LPUSH jobs job");
-            (began.elapsed() < LONGEST_DELAY).then_some((gateway, subscriber))
+            let was_timely = began.elapsed() < LONGEST_DELAY;
+            ask(&mut worker, "PUBLISH result done");
+            receive(&mut subscriber, 1);
+            ask(&mut worker, "PUBLISH result end");
+            let is_heard = hear(&mut subscriber, 1) == ["done"];
+            assert!(is_heard || !was_timely);
+            is_heard
         };
-        let mut worker = node.connect();
-        let (_gateway, mut subscriber) = (0..20).find_map(attempt).expect("a gateway is listed in time");
-        ask(&mut worker, "PUBLISH result done");
-        assert_eq!(hear(&mut subscriber, 2)[1], "done");
+        assert!((0..20).any(is_heard), "no gateway is listed in time");
     }
 }
 

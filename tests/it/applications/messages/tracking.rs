@@ -1,12 +1,13 @@
-//! A caching client has the invalidations of its own write when it has the reply.
+//! A caching client has the invalidations of a write before any later reply.
 
 use std::time::Duration;
 
-use shoal_testkit::Value;
 use shoal_testkit::resp::Client;
+use shoal_testkit::{Server, Value};
 
 use super::shapes::Shape;
-use super::{CALM, Site, after, on_redis_and_three_nodes, send};
+use super::{CALM, Site, after, exchange, on_redis_and_three_nodes, send};
+use crate::cluster::gateways::gateway;
 use crate::harness::asking::ask;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
@@ -22,6 +23,28 @@ fn a_caching_client_reads_its_own_writes() {
             a_key_that_is_read_again_stays_tracked,
         ],
     );
+}
+
+#[test]
+fn so_it_does_the_answered_writes_of_others() {
+    on_redis_and_three_nodes(&[], &[|site| site.nodes.iter().for_each(|at| hear_answered_writes(site, at))]);
+    let cluster = Cluster::start_with(3, &CALM);
+    hear_answered_writes(&Site::of(&cluster), &gateway(&cluster, &[]));
+}
+
+/// Has a client of the server `at` cache keys that another one writes.
+fn hear_answered_writes(site: &Site, at: &Server) {
+    let mut writer = site.nodes[0].connect();
+    for mode in ["", "BCAST"] {
+        let mut client = after(at, &["HELLO 3", &format!("CLIENT TRACKING ON {mode}")]);
+        for (lines, keys) in writes(site) {
+            fill(site, &mut client, mode);
+            assert!(!exchange(&mut writer, &lines).iter().any(Value::is_error));
+            let mut expected = keys.to_vec();
+            expected.sort();
+            assert_eq!(invalidated_by(&mut client, &["PING".into()]), expected, "{mode:?}: {lines:?}");
+        }
+    }
 }
 
 /// BCAST must not show a user who is confined to one cache the key names of the others.
