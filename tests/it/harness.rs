@@ -63,6 +63,13 @@ pub fn patiently(client: &mut shoal_testkit::resp::Client, line: &str) -> Value 
     }
 }
 
+/// Waits until `node` has loaded its files.
+pub fn await_loaded(node: &Server) {
+    eventually_within(Duration::from_secs(90), "it has loaded", || {
+        text(&patiently(&mut node.connect(), "INFO persistence")).contains("\nloading:0")
+    });
+}
+
 /// The binary for a campaign: the one that `SHOAL_BINARY` names, or else [`BINARY`].
 pub fn campaign_binary() -> PathBuf {
     std::env::var_os("SHOAL_BINARY").map_or_else(|| BINARY.into(), PathBuf::from)

@@ -11,7 +11,7 @@ mod requests;
 mod sources;
 
 use crate::harness::cluster::{Cluster, key_at, signal};
-use crate::harness::{campaign_binary, eventually, eventually_within, node, patiently, raw, text};
+use crate::harness::{await_loaded, campaign_binary, eventually, node, patiently, raw, text};
 use shoal_testkit::resp::{Client, encode};
 use shoal_testkit::server::free_port;
 use shoal_testkit::{Server, Value};
@@ -47,12 +47,6 @@ pub(crate) fn capped(megabytes: u64, args: &[&str]) -> Server {
         await_loaded(&node);
     }
     node
-}
-
-fn await_loaded(node: &Server) {
-    eventually_within(LONG, "it has loaded", || {
-        text(&patiently(&mut node.connect(), "INFO persistence")).contains("\nloading:0")
-    });
 }
 
 /// Starts a node for each of these limits, in one cluster if they are several.

@@ -150,7 +150,9 @@ fn the_log_and_the_servers_of_warm_mode_get_the_same() {
     let mut logged = logged;
     signal(&logged, "KILL");
     logged.wait(std::time::Duration::from_secs(60)).expect("it ends");
-    assert_eq!(contents(&logged.start_again().expect("it starts")), expected);
+    let logged = logged.start_again().expect("it starts");
+    harness::await_loaded(&logged);
+    assert_eq!(contents(&logged), expected);
 }
 
 /// The bytes of a reply that has only arrays and strings.

@@ -438,6 +438,7 @@ fn a_member_with_caches_remembers_that_it_compresses() {
     signal(&node, "KILL");
     node.wait(Duration::from_secs(20)).unwrap();
     let node = node.start_again().unwrap();
+    crate::harness::await_loaded(&node);
     assert_whole(&mut node.connect(), 0..MANY);
 }
 

@@ -6,8 +6,8 @@ use shoal_testkit::{Server, TempDir};
 
 use super::{CALM, heated, order};
 use crate::harness::cluster::{SETTLES, member_with, signal};
-use crate::harness::disk::{await_rewrite, figure};
-use crate::harness::{eventually, node, raw, text};
+use crate::harness::disk::await_rewrite;
+use crate::harness::{await_loaded, node, raw, text};
 
 fn kill(at: usize) {
     let (mut cluster, load) = heated(&[]);
@@ -17,10 +17,6 @@ fn kill(at: usize) {
     cluster.settle(2);
     load.await_ordered(&cluster);
     load.stop(&cluster).assert_exact(&cluster);
-}
-
-fn await_loaded(node: &Server) {
-    eventually("it has loaded its files", || figure(&mut node.connect(), "loading") == "0");
 }
 
 /// One file with the keys of all nodes.
