@@ -63,7 +63,7 @@ pub(crate) fn tell_of_dropped(state: &State, founded_with: Option<Backup>) {
     if !own.has_keys || founded_with == Some(own) {
         return;
     }
-    let keys: usize = (0..state.keyspace.max_databases()).map(|db| state.keyspace.len(db)).sum();
+    let keys = state.keyspace.total_len();
     let kept = aside::before_joining(&start::path(&state.config));
     let advice = if kept.exists() {
         format!(

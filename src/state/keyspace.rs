@@ -19,6 +19,7 @@ pub mod version;
 use super::replication::Replication;
 use super::sync::lock::{Guard as LockGuard, Lock, YIELDS, retry};
 use super::sync::queue::Queue;
+use crate::store::db::Db;
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use partition::{PARTITIONS, Partition, PartitionSet};
@@ -229,8 +230,17 @@ impl Keyspace {
         len
     }
 
-    /// Whether this node serves no entries.
+    /// The number of keys that this node serves in all databases.
+    pub(crate) fn total_len(&self) -> usize {
+        let mut len = 0;
+        self.each(|_, partition| {
+            len += if partition.is_led() { partition.dbs.used().map(Db::key_count).sum() } else { 0 };
+        });
+        len
+    }
+
+    /// Whether this node serves no keys.
     pub(crate) fn is_empty(&self) -> bool {
-        (0..self.max_databases).all(|db| self.len(db) == 0)
+        self.total_len() == 0
     }
 }
