@@ -259,18 +259,17 @@ impl Command {
         self.flags.any(flag::WRITE | flag::MAY_REPLICATE | flag::SCRIPT)
     }
 
-    /// Whether a forwarded request runs as attempts, as blocking ones do (`routing/blocking.rs`). A read of one stream
-    /// without BLOCK is a plain request.
+    /// Whether a forwarded request runs as attempts, as blocking ones do (`routing/blocking.rs`). One that has a single key and
+    /// does not ask to wait, such as XREAD without BLOCK, is a plain request.
     #[inline]
     pub(crate) fn needs_attempts(&self, args: Args) -> bool {
-        self.flags.has(flag::BLOCKING) && !self.reads_one_stream_at_once(args)
+        self.flags.has(flag::BLOCKING) && !self.uses_one_key_at_once(args)
     }
 
     #[inline(never)]
-    fn reads_one_stream_at_once(&self, args: Args) -> bool {
+    fn uses_one_key_at_once(&self, args: Args) -> bool {
         let mut keys = 0;
-        self.group == Group::Stream
-            && (self.inspect.timeout)(args).is_none()
+        (self.inspect.timeout)(args).is_none()
             && self.keys.iter().all(|spec| spec.visit(args, &mut |_| keys += 1))
             && keys == 1
     }

@@ -25,6 +25,28 @@ fn assert_in_bulk(cluster: &Cluster, shape: &str, mut run: impl FnMut()) {
 }
 
 #[test]
+fn functions_and_locks_that_do_not_wait_travel_in_bulk() {
+    const LIBRARY: &str = "#!lua name=counts\nredis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)";
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
+    let mut client = cluster.nodes[0].connect();
+    assert!(!client.call(&["FUNCTION", "LOAD", LIBRARY]).expect("a reply").is_error());
+    let mut calls = 0;
+    assert_in_bulk(&cluster, "FCALL", || {
+        calls += 1;
+        assert_eq!(pipeline(&mut client, turns("FCALL count 1 hits#")), vec![format!(":{calls}"); TURNS]);
+    });
+    let locks = turns("ITEM.BREAK lock#; ITEM.LOCK lock# 90000 CREATE; ITEM.LOCK lock# 90000 WAIT 0");
+    assert_in_bulk(&cluster, "ITEM.LOCK", || {
+        for replies in pipeline(&mut client, &locks).chunks(3) {
+            assert!(replies[1].starts_with("[nil") && replies[2].starts_with("-LOCKED"), "{replies:?}");
+        }
+    });
+    let held = client.line("ITEM.LOCKS").expect("a reply");
+    let id = client.line("CLIENT ID").expect("a reply").int();
+    assert_eq!(Vec::from_iter(held.items().iter().map(|lock| lock.items()[2].int())), [id; TURNS]);
+}
+
+#[test]
 fn loops_over_many_keys_travel_in_bulk() {
     let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
     let lone = node(&[]);
