@@ -143,8 +143,11 @@ def test_an_error_reply_leaves_the_connection_in_step(cache, other, raw):
     cache.set_many({"a": 1, "b": 2})
     for reader in (cache, other):
         with pytest.raises(shoal_cache.Error, match="WRONGTYPE"):
-            reader.get_many(["list", "a"])
+            reader.get("list")
+        with pytest.raises(shoal_cache.Error, match="WRONGTYPE"):
+            reader._cluster.request(("GET", "c:list"), ("GET", "c:a"))
         assert reader.get("b") == 2
+        assert reader.get_many(["list", "a"]) == {"a": 1}
 
 
 def test_full_memory(nodes):

@@ -34,6 +34,26 @@ def test_it_hears_of_every_kind_of_change(cache, raw):
         eventually(lambda: cache.get("k") != 1, INVALIDATION_S)
 
 
+def test_only_keys_that_exist_are_asked_for_their_lifetime_and_tags(cache, other, monkeypatch):
+    other.set("there", 1, tags=["t"])
+    reader, sent = cache._reader.get(), []
+    request = reader._request
+
+    def recording(connection, commands):
+        sent.extend(command[0] for command in commands)
+        return request(connection, commands)
+
+    cache.get("none")
+    monkeypatch.setattr(reader, "_request", recording)
+    keys = [*map(str, range(200)), "there"]
+    # A read that meets the heartbeat goes another way.
+    eventually(lambda: cache.get_many(keys) == {"there": 1} and sent)
+    assert [name for name in sent if name != "CLIENT"] == ["MGET", "PTTL", "TAG.GET"]
+    warm(cache, "there", 1)
+    cache.delete_tagged("t")
+    assert cache.get_many(keys) == {}
+
+
 def test_thousands_of_invalidations_ahead_of_a_reply(open_cache, other):
     cache = open_cache(near="8mb")
     values = {str(number): 1 for number in range(2000)}

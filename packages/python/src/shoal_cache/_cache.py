@@ -51,7 +51,7 @@ class Cache:
         reader = self._reader.get()
         value = reader.near.get(full_key)
         if value is MISSING:
-            [value] = reader.fetch([full_key])
+            value = reader.fetch(full_key)
         return default if value is MISSING else value
 
     def __contains__(self, key: str) -> bool:
@@ -63,7 +63,7 @@ class Cache:
         reader = self._reader.get()
         values = {key: reader.near.get(full_key) for key, full_key in full_keys.items()}
         for batch in _batches([key for key, value in values.items() if value is MISSING]):
-            values.update(zip(batch, reader.fetch([full_keys[key] for key in batch]), strict=True))
+            values.update(zip(batch, reader.fetch_many([full_keys[key] for key in batch]), strict=True))
         return {key: value for key, value in values.items() if value is not MISSING}
 
     def set(self, key: str, value: object, *, ttl: Duration | None = None, tags: Iterable[str] = ()) -> None:
@@ -263,7 +263,7 @@ class Cache:
 
     def _fetch_if_available(self, key: bytes) -> Any:
         try:
-            return self._reader.get().fetch([key])[0]
+            return self._reader.get().fetch(key)
         except CANNOT_STORE:
             return MISSING
 

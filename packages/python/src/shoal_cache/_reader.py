@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Literal
 
 from ._cluster import Cluster, is_refusal
 from ._codec import MISSING, Codec
@@ -28,6 +28,10 @@ _TRUST_S = 2
 _MAX_AGE_S = 30
 _MAX_TURN_WAIT_S = 0.002
 
+type _Read = Literal["GET", "MGET"]
+type _Hit = tuple[int, bytes, int, list[bytes] | None]
+"""A key's position among those that were read, its bytes, its TTL in ms and its tags."""
+
 
 class Reader:
     def __init__(self, cluster: Cluster, codec: Codec, near_bytes: int) -> None:
@@ -38,45 +42,57 @@ class Reader:
         self._connection: Connection | None = None
         self._next_heartbeat = 0.0
 
-    def fetch(self, keys: Sequence[bytes]) -> list[Any]:
+    def fetch(self, key: bytes) -> Any:
+        """The value of `key`, or MISSING."""
+        return self._fetch("GET", [key])[0]
+
+    def fetch_many(self, keys: Sequence[bytes]) -> list[Any]:
         """The value of each key, or MISSING."""
-        if self.near.max_bytes and self._turn.acquire(timeout=_MAX_TURN_WAIT_S):
-            try:
-                return self._fetch_and_keep(keys)
-            finally:
-                self._turn.release()
-        replies = self._cluster.request(*(("GET", key) for key in keys))
-        return [self._codec.decode(data) for data in replies]
+        return self._fetch("MGET", keys)
 
     def close(self) -> None:
         with self._turn:
             self._disconnect()
         self.near.invalidate(None)
 
-    def _fetch_and_keep(self, keys: Sequence[bytes]) -> list[Any]:
+    def _fetch(self, name: _Read, keys: Sequence[bytes]) -> list[Any]:
+        if self.near.max_bytes and self._turn.acquire(timeout=_MAX_TURN_WAIT_S):
+            try:
+                return self._fetch_and_keep(name, keys)
+            finally:
+                self._turn.release()
+        return [self._codec.decode(data) for data in _strings(name, self._cluster.request((name, *keys)))]
+
+    def _fetch_and_keep(self, name: _Read, keys: Sequence[bytes]) -> list[Any]:
         asked = time.monotonic()
-        replies = self._cluster.with_failover(lambda address: self._read(address, keys))
+        hits = self._cluster.with_failover(lambda address: self._read(address, name, keys))
         self.near.end_outage()
-        values = []
-        for index, key in enumerate(keys):
-            data, ttl_ms, tags = replies[3 * index : 3 * index + 3]
-            value = self._codec.decode(data)
+        values: list[Any] = [MISSING] * len(keys)
+        unkept = set(keys)
+        for index, data, ttl_ms, tags in hits:
+            value = values[index] = self._codec.decode(data)
             # A read after half of the lifetime is in time to renew a sliding one. -1 means no lifetime.
             age = _MAX_AGE_S if ttl_ms == -1 else min(_MAX_AGE_S, (ttl_ms - 1) / 2000)
             if value is not MISSING and age > 0:
-                self.near.fill(key, self._codec.snapshot(value, data), asked + age, tuple(tags or ()))
-            else:
-                # An older value must not be served after this answer, even if its invalidation is late.
-                self.near.invalidate([key])
-            values.append(value)
+                self.near.fill(keys[index], self._codec.snapshot(value, data), asked + age, tuple(tags or ()))
+                unkept.discard(keys[index])
+        # An older value must not be served after this answer, even if its invalidation is late.
+        self.near.invalidate(unkept)
         return values
 
-    def _read(self, address: Address, keys: Sequence[bytes]) -> list[Any]:
+    def _read(self, address: Address, name: _Read, keys: Sequence[bytes]) -> list[_Hit]:
         try:
             connection = self._connect(address)
             self.near.enter(keys)
-            commands = [(name, key) for key in keys for name in ("GET", "PTTL", "TAG.GET")]
-            return self._request(connection, commands)
+            strings = _strings(name, self._request(connection, [(name, *keys)]))
+            found = [index for index, data in enumerate(strings) if data is not None]
+            if not found:
+                return []
+            # If a key changes in between, its invalidation drops the value that gets the new TTL and tags.
+            questions = [(question, keys[index]) for index in found for question in ("PTTL", "TAG.GET")]
+            about = self._request(connection, questions)
+            rows = zip(found, about[::2], about[1::2], strict=True)
+            return [(index, strings[index], ttl_ms, tags) for index, ttl_ms, tags in rows]
         except BaseException as error:
             if not is_refusal(error):
                 self._disconnect()
@@ -145,3 +161,9 @@ class Reader:
             self._cluster.demote(connection.address)
             return False
         return True
+
+
+def _strings(name: _Read, replies: list[Any]) -> list[Any]:
+    """The bytes or None for each key, from the replies to one command."""
+    strings: list[Any] = replies if name == "GET" else replies[0]
+    return strings
