@@ -25,6 +25,12 @@ pub(crate) fn at_least(least: usize, arg: &[u8], otherwise: CmdError) -> Result<
     number.filter(|&n| n >= least).ok_or(otherwise)
 }
 
+/// The positive number of a `LIMIT n` that ends a request. It is only a hint, as these words may be keys.
+pub(crate) fn final_limit(args: Args) -> Option<usize> {
+    let at = args.len().checked_sub(2).filter(|at| is(&args[*at], "limit"))?;
+    non_negative(&args[at + 1]).ok().filter(|limit| *limit > 0)
+}
+
 /// Parses an integer that can be negated.
 pub(crate) fn symmetric(arg: &[u8]) -> Result<i64, CmdError> {
     match int(arg)? {

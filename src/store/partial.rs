@@ -28,7 +28,7 @@ pub const NAME_BYTES: usize = 32;
 /// The part of a value that a command uses, besides its type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// How many elements at an end of a list or sorted set. Invariant: at least 1.
+    /// How many elements at an end of a list or sorted set, or in a [sample](Part::sample). Invariant: at least 1.
     pub ends: usize,
     /// Members or fields.
     pub names: BTreeSet<Vec<u8>>,
@@ -56,7 +56,7 @@ pub enum Extent {
     Whole,
 }
 
-/// Positions in a list or sorted set. For a JSON document, the positions in a request of the paths that change it.
+/// Positions in a list or sorted set, or among the members of a set. For a JSON document, the positions in a request of the paths that change it.
 pub type Selection = Vec<Range<usize>>;
 
 /// What a command is told about a value of which it has an excerpt.
@@ -95,6 +95,11 @@ impl Part {
     /// `count` elements at this `end`. The front of a sorted set has the lowest scores.
     pub fn at(end: End, count: usize) -> Part {
         Part { ends: count.max(1), ..Part::of(if end == End::Front { Extent::Front } else { Extent::Back }) }
+    }
+
+    /// An undecided part that has `count` members of a set or sorted set, if that is many times as large. Nodes of 0.4.0 send none.
+    pub fn sample(count: usize) -> Part {
+        Part { ends: count.max(1), ..Part::of(Extent::Undecided) }
     }
 
     /// One member of a set, which it may lack.
@@ -165,6 +170,12 @@ impl Outline {
             Extent::Selected(request) => {
                 select(request, object).filter(is_worth_it).map_or(Contents::Nothing, Contents::Selected)
             }
+            Extent::Undecided
+                if matches!(object, Object::Set(_) | Object::ZSet(_))
+                    && (2..=object.len() / 4).contains(&part.ends) =>
+            {
+                Contents::Selected(std::iter::once(0..part.ends).collect())
+            }
             _ => Contents::Nothing,
         };
         Outline { len: object.len(), bytes: entry.weight(), contents }
@@ -179,6 +190,9 @@ impl Outline {
             (Contents::Named, _) => part.weight(),
             (Contents::Selected(all), ValueRef::Object(Object::ZSet(zset))) => {
                 ZSet::weight_of(members_at(zset, all).map(|(member, _)| member))
+            }
+            (Contents::Selected(all), ValueRef::Object(Object::Set(set))) => {
+                set.iter().take(count(all)).map(|member| NAME_BYTES + member.text_len()).sum()
             }
             (Contents::Selected(all), ValueRef::Object(Object::List(list))) => {
                 let mut bytes = 0;
@@ -207,7 +221,7 @@ impl Outline {
             Object::Set(_) if self.contents == Contents::Nothing => set_of([Element::Int(0)], limits),
             Object::Set(set) => {
                 let found = names.map(Element::from).filter(|name| set.contains(*name));
-                set_of(or_first(found, set.iter()), limits)
+                set_of(or_first(found.chain(set.iter().take(count(selection))), set.iter()), limits)
             }
             Object::ZSet(_) if self.contents == Contents::Nothing => {
                 zset_of([(Element::Int(0), 0.0)], limits)

@@ -34,6 +34,11 @@ const ORDERLESS: &[&str] = &["nondeterministic_output_order"];
 const STORES_COMMON: Inspect =
     Inspect::using(|_, at| Part::of(if at == 1 { Extent::Presence } else { Extent::Undecided }));
 
+/// With a LIMIT, SUNIONCARD may need only the size of one set.
+const COUNTS_ALL: Inspect = Inspect::using(|args, _| {
+    Part::of(if parse::final_limit(args).is_some() { Extent::Undecided } else { Extent::Whole })
+});
+
 /// The commands of this family.
 pub(crate) const COMMANDS: &[Command] = &[
     command("sdiff", -2, Group::Set, sdiff)
@@ -45,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Returns the difference of multiple sets."),
     command("sdiffcard", -3, Group::Set, sdiffcard)
-        .inspect(&Inspect::ASKING)
+        .inspect(&Inspect::SAMPLING)
         .flags(COUNT)
         .keys(spec::READ_COUNTED)
         .complexity("O(N)")
@@ -69,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .complexity("O(N*M)")
         .doc("1.0.0", "key [key ...]", "Returns the intersect of multiple sets."),
     command("sintercard", -3, Group::Set, sintercard)
-        .inspect(&Inspect::ASKING)
+        .inspect(&Inspect::SAMPLING)
         .flags(COUNT)
         .keys(spec::READ_COUNTED)
         .complexity("O(N*M)")
@@ -94,6 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .complexity("O(N)")
         .doc("1.0.0", "key [key ...]", "Returns the union of multiple sets."),
     command("sunioncard", -3, Group::Set, sunioncard)
+        .inspect(&COUNTS_ALL)
         .flags(COUNT)
         .keys(spec::READ_COUNTED)
         .complexity("O(N)")
@@ -117,6 +123,14 @@ const REMEMBERED_BYTES: usize = 4 * size_of::<Element>();
 /// The source sets; `None` for a missing key.
 type Sources<'a> = SmallVec<Option<&'a Set>, 4>;
 
+struct Operands<'k, 'a> {
+    sets: Sources<'k>,
+    /// The key of the first set.
+    first: &'a [u8],
+    /// The size of the largest set.
+    longest: usize,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -128,6 +142,16 @@ enum Operation {
 /// Those of an intersection are in ascending order of size: the smallest set requires the fewest lookups, and the next smallest is the
 /// most likely to lack a member.
 fn sources<'k>(keys: &'k mut Keys<'_>, names: Args, operation: Operation) -> Result<Sources<'k>, CmdError> {
+    Ok(operands(keys, names, operation, usize::MAX)?.sets)
+}
+
+/// [`sources`] for a command that counts up to `limit`. A union has only excerpts if one set reaches that.
+fn operands<'k, 'a>(
+    keys: &'k mut Keys<'_>,
+    names: Args<'a>,
+    operation: Operation,
+    limit: usize,
+) -> Result<Operands<'k, 'a>, CmdError> {
     for name in names {
         keys.read_as::<Set>(name)?;
     }
@@ -143,10 +167,16 @@ fn sources<'k>(keys: &'k mut Keys<'_>, names: Args, operation: Operation) -> Res
     if operation == Operation::Intersection {
         all.sort_by_key(|(len, ..)| *len);
     }
+    let (first, longest) = (all[0].1, all.iter().map(|(len, ..)| *len).max().unwrap_or(0));
     if operation != Operation::Union {
-        keys.need_members_of(all[0].1, names)?;
+        keys.need_members_of(first, names)?;
+    } else if longest < limit {
+        for name in names.iter().filter(|name| keys.outline(name).is_some()) {
+            keys.ask_for(name, Part::of(Extent::Whole));
+        }
+        keys.check_fetched()?;
     }
-    Ok(all.into_iter().map(|(.., set)| set).collect())
+    Ok(Operands { sets: all.into_iter().map(|(.., set)| set).collect(), first, longest })
 }
 
 /// The memory of a copy of each source, whose members may no longer be packed.
@@ -238,10 +268,14 @@ fn add(set: &mut Option<Set>, member: Element<'_>, limits: SetLimits) {
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 fn sintercard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let ((names, limit), mut len) = (names_and_limit(args, Operation::Intersection)?, 0);
-    intersect(sources(cx.keys, names, Operation::Intersection)?, |_| {
+    let Operands { sets, first, .. } = operands(cx.keys, names, Operation::Intersection, limit)?;
+    intersect(sets, |_| {
         len += 1;
         len < limit
     });
+    if len < limit {
+        cx.keys.need_other_members_of(first, names)?;
+    }
     cx.out.int(len as i64);
     Ok(())
 }
@@ -276,11 +310,16 @@ fn sunion(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 /// The count is exact also with APPROX.
 fn sunioncard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let ((names, limit), grants) = (names_and_limit(args, Operation::Union)?, cx.keys.grants());
-    let mut sets = Vec::from_iter(sources(cx.keys, names, Operation::Union)?.into_iter().flatten());
+    let Operands { sets, longest, .. } = operands(cx.keys, names, Operation::Union, limit)?;
+    if longest >= limit {
+        cx.out.int(limit as i64);
+        return Ok(());
+    }
+    let mut sets = Vec::from_iter(sets.into_iter().flatten());
     sets.sort_by_key(|set| set.len());
     // Only the members that the largest set lacks have to be remembered.
     let largest = sets.pop();
-    let known = largest.map_or(0, Set::len).min(limit);
+    let known = largest.map_or(0, Set::len);
     let most = sets.iter().map(|set| set.len()).sum::<usize>().min(limit - known);
     let _memory = grants.for_work(most * REMEMBERED_BYTES)?;
     let mut further: HashSet<Element, ahash::RandomState> = HashSet::default();
@@ -350,7 +389,10 @@ fn sdiff(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
 fn sdiffcard(cx: &mut Cx, args: Args) -> Result<(), CmdError> {
     let ((names, limit), mut len) = (names_and_limit(args, Operation::Difference)?, 0);
     subtract(&sources(cx.keys, names, Operation::Difference)?, limit, |_| len += 1);
-    cx.out.int(len);
+    if len < limit {
+        cx.keys.need_other_members_of(&names[0], names)?;
+    }
+    cx.out.int(len as i64);
     Ok(())
 }
 

@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             "Returns the intersect of multiple sorted sets.",
         ),
-    row("zintercard", -3, zintercard).inspect(&Inspect::ASKING).flags(READ).keys(spec::READ_COUNTED).complexity("O(N*K)").doc(
+    row("zintercard", -3, zintercard).inspect(&Inspect::SAMPLING).flags(READ).keys(spec::READ_COUNTED).complexity("O(N*K)").doc(
         "7.0.0",
         "numkeys key [key ...] [LIMIT limit]",
         "Returns the number of members of the intersect of multiple sorted sets.",
@@ -321,7 +321,11 @@ fn run(cx: &mut Cx, args: Args, operation: Operation, kind: Kind) -> Result<(), 
     sources = order.iter().map(|&at| sources[at]).collect();
     let weights: Vec<f64> = order.iter().map(|&at| options.weights[at]).collect();
     if kind == Kind::Count {
-        cx.out.int(count_common(&sources, options.limit) as i64);
+        let len = count_common(&sources, options.limit);
+        if options.limit == 0 || len < options.limit {
+            keys.need_other_members_of(&names[order[0]], names)?;
+        }
+        cx.out.int(len as i64);
         return Ok(());
     }
     let most = match operation {

@@ -8,7 +8,7 @@ use super::Keys;
 use crate::engine::error::CmdError;
 use crate::state::keyspace::Held;
 use crate::store::entry::{Entry, ValueRef};
-use crate::store::partial::{Contents, Extent, NAME_BYTES, Outline, Part, Selection};
+use crate::store::partial::{self, Contents, Extent, NAME_BYTES, Outline, Part, Selection};
 use crate::store::value::Object;
 use crate::text::glob::glob_match;
 use hashbrown::{HashMap, HashSet};
@@ -17,6 +17,9 @@ use std::cell::RefCell;
 
 /// Ends a run that is discarded, so no client gets it.
 const LACKS_PART: CmdError = CmdError::new("ERR a part of a value has not been fetched");
+
+/// A sample that was too small is followed by one that is so many times as large.
+const SAMPLE_GROWTH: usize = 8;
 
 /// What a run on scratch copies needs: single keys, and all keys that match some patterns.
 #[derive(Clone, Default)]
@@ -61,6 +64,8 @@ pub struct Fetched {
     patterns: Vec<Box<[u8]>>,
     /// The keys of the request's database that have excerpts as their values.
     pub(crate) outlines: HashMap<Vec<u8>, Outline>,
+    /// For a command that takes samples: the parts that were asked for by names, which may be those of an earlier sample.
+    pub(crate) named: HashMap<Vec<u8>, Part>,
     lacking: RefCell<Lacking>,
 }
 
@@ -145,22 +150,27 @@ impl<'a> Keys<'a> {
     }
 
     /// Fails unless the command can go through the set or sorted set at `first`, and look up its members in all `sources`.
+    /// A command that has asked for [samples](Part::sample) may have only one of `first`: see [`Keys::need_other_members_of`].
     pub(crate) fn need_members_of(&self, first: &[u8], sources: Args) -> Result<(), CmdError> {
         if !self.is_copy() {
             return Ok(());
         }
         let Some(entry) = self.peek(first) else { return Ok(()) };
-        let outline = self.outline(first);
+        let outline = self.outline(first).filter(|_| self.sample_len(first).is_none());
         let bytes = match (outline, entry.value()) {
             (Some(outline), _) => outline.bytes + NAME_BYTES * outline.len,
             (None, ValueRef::Object(object)) => entry.weight() + NAME_BYTES * object.len(),
             (None, _) => entry.weight(),
         };
-        let mut seen = HashSet::<&[u8]>::default();
+        let mut seen = HashSet::<&[u8]>::from_iter([first]);
         let mut memory = 0;
         for key in sources {
             let Some(other) = self.outline(key) else { continue };
-            if other.contents == Contents::Named || !seen.insert(key) {
+            let is_current = || {
+                let asked = self.fetched().and_then(|fetched| fetched.named.get(key));
+                asked.is_none_or(|asked| *asked == members_of(entry))
+            };
+            if !seen.insert(key) || (other.contents == Contents::Named && is_current()) {
                 continue;
             }
             // Asking for members by name sends all names to the other node, and many may come back. So a value that is
@@ -173,7 +183,23 @@ impl<'a> Keys<'a> {
                 self.ask_for(key, members_of(entry));
             }
         }
-        self.need_whole(first)
+        if outline.is_some() { self.need_whole(first) } else { self.check_fetched() }
+    }
+
+    /// Fails if the command has gone through only a sample of `first`, which it has looked up in the `sources`. It then runs again
+    /// with more members.
+    pub(crate) fn need_other_members_of(&self, first: &[u8], sources: Args) -> Result<(), CmdError> {
+        let Some(len) = self.sample_len(first) else { return Ok(()) };
+        for key in sources.iter().filter(|key| self.outline(key).is_some()) {
+            self.ask_for(key, Part::of(Extent::Undecided));
+        }
+        self.ask_for(first, Part::sample(len * SAMPLE_GROWTH));
+        self.check_fetched()
+    }
+
+    fn sample_len(&self, key: &[u8]) -> Option<usize> {
+        let Contents::Selected(sample) = &self.outline(key)?.contents else { return None };
+        Some(partial::count(sample))
     }
 
     /// Returns the scratch copies and their contents.

@@ -5,7 +5,7 @@ use super::spec::Usage;
 use crate::config::upstream::has_password;
 use crate::engine::client::Client;
 use crate::engine::error::CmdError;
-use crate::engine::parse::Expiry;
+use crate::engine::parse::{self, Expiry};
 use crate::engine::place::rounds;
 use crate::engine::run::ahead::evaluating::Paths;
 use crate::engine::run::walk;
@@ -205,6 +205,12 @@ impl Inspect {
 
     /// The answers for a command that says while it runs what it needs of large values (`engine/keys/copied.rs`).
     pub(crate) const ASKING: Inspect = Inspect::using(|_, _| Part::of(Extent::Undecided));
+
+    /// [`Inspect::ASKING`] for a command that counts members up to the LIMIT at the end of its request. It begins with samples that
+    /// suffice if about a quarter of the members count.
+    pub(crate) const SAMPLING: Inspect = Inspect::using(|args, _| {
+        Part::sample(parse::final_limit(args).map_or(1, |limit| limit.saturating_add(4).saturating_mul(4)))
+    });
 
     /// The answers for a command that uses only what it will `select` of its source.
     pub(crate) const fn selecting(select: fn(Args, &Object) -> Option<Selection>) -> Inspect {

@@ -329,6 +329,7 @@ impl Attempt {
         let scratch = ScratchPartitions::new(numbers, state.keyspace.max_databases());
         let mut replayer = Replayer::new(state);
         let mut fetched = Fetched::new(&operands.needed);
+        fetched.named = operands.named_by_samples();
         for Copied { keys: copy, outlines, .. } in copies {
             fetched.outlines.extend(outlines.iter().cloned());
             if let Some(guard) = scratch.enter_one(copy.partition) {

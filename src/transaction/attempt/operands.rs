@@ -1,7 +1,8 @@
 //! Which keys a command on copies needs, and how much of each. The command table gives the first guess, and each run
 //! adds what it lacked.
 //!
-//! Invariant: a key's part changes at most twice, and the second time to the whole value. So the runs come to an end.
+//! Invariant: a part that is decided changes only to the whole value, or is undecided again while the sample of another key grows.
+//! So the runs come to an end.
 
 use super::{Abort, Request};
 use crate::engine::keys::{Lacking, Needed};
@@ -21,6 +22,8 @@ pub(super) struct Operands<'a> {
     parts: HashMap<Box<[u8]>, Part>,
     /// The keys whose values the command may replace.
     destinations: HashSet<&'a [u8]>,
+    /// Whether the command begins with samples.
+    has_samples: bool,
 }
 
 impl<'a> Operands<'a> {
@@ -33,6 +36,7 @@ impl<'a> Operands<'a> {
             reads_streams: command.group == Group::Stream && command.flags.has(flag::BLOCKING),
             parts: HashMap::default(),
             destinations: HashSet::default(),
+            has_samples: false,
         };
         let mut named = Needed::default();
         if table::is_whole(command) {
@@ -63,6 +67,7 @@ impl<'a> Operands<'a> {
         if part.extent == Extent::Presence {
             self.destinations.insert(key);
         }
+        self.has_samples |= part.extent == Extent::Undecided && part.ends > 1;
         // A key that is both source and destination needs the part of the source. A move names its source first.
         if self.parts.get(key).is_none_or(|known| known.extent == Extent::Presence) {
             self.parts.insert(key.into(), part);
@@ -72,6 +77,13 @@ impl<'a> Operands<'a> {
     /// The part to ask for; `None` for the whole value of `key`.
     pub(super) fn part_of(&self, key: &[u8]) -> Option<&Part> {
         self.parts.get(key).filter(|part| part.extent != Extent::Whole)
+    }
+
+    /// The parts in which the members of a sample are looked up.
+    pub(super) fn named_by_samples(&self) -> HashMap<Vec<u8>, Part> {
+        let all = self.has_samples.then_some(&self.parts).into_iter().flatten();
+        let named = all.filter(|(_, part)| part.extent == Extent::Named);
+        named.map(|(key, part)| (key.to_vec(), part.clone())).collect()
     }
 
     /// Whether only parts of values are fetched, so that the copies are small.
@@ -106,8 +118,10 @@ impl<'a> Operands<'a> {
             return Err(Abort::NoMemory);
         }
         for (key, part) in parts {
-            // Only an undecided part is replaced. Any other has proved too small, so the key is now needed whole.
-            if self.parts.remove(&key).is_some_and(|known| known.extent == Extent::Undecided) {
+            // A decided part has proved too small, so the key is now needed whole, unless it is to be decided anew.
+            let is_replaced =
+                |known: Part| known.extent == Extent::Undecided || part.extent == Extent::Undecided;
+            if self.parts.remove(&key).is_some_and(is_replaced) {
                 self.parts.insert(key, part);
             }
         }

@@ -160,15 +160,62 @@ fn little_travels_of_a_stream_whose_entries_are_claimed() {
     twins.compare("A");
 }
 
+#[test]
+fn a_count_with_a_limit_fetches_about_as_many_members_as_it_looks_at() {
+    let (cluster, _lone, mut twins) = start();
+    for (kind, lines) in [
+        ("set", &["SINTERCARD 2 A B", "SINTERCARD 3 B A B", "SDIFFCARD 2 A B", "SUNIONCARD 2 A B"][..]),
+        ("zset", &["ZINTERCARD 2 A B"]),
+    ] {
+        twins.fill("A", kind, LARGE);
+        // A third of its members are in the other.
+        twins.fill("B", kind, [4000, 3, 99]);
+        for line in lines {
+            check_cheap(&cluster, &mut twins, Way::Alone, &format!("{line} LIMIT 5"), |_| {});
+            for limit in [0, 1, 100, 1666, 1667, 4000, 6000, i64::MAX] {
+                twins.run(2, Way::Alone, &format!("{line} LIMIT {limit}"));
+            }
+        }
+        // Only one is, so the samples grow until the whole set is needed.
+        twins.fill("B", kind, [4000, 5000, 99]);
+        for (line, way) in lines.iter().zip(WAYS) {
+            twins.run(2, way, &format!("{line} LIMIT 2"));
+        }
+    }
+}
+
+#[test]
+fn the_members_that_were_looked_up_for_a_sample_do_not_stand_for_a_whole_set() {
+    let (_cluster, _lone, mut twins) = start();
+    let neighbours = ["first", "second"].map(|name| format!("{{{}}}{name}", twins.keys[0]));
+    twins.keys[2..].clone_from_slice(&neighbours);
+    twins.fill("C", "set", LARGE);
+    twins.fill("D", "set", [200, 9000, 99]);
+    twins.fill("B", "set", [50_000, 1, 99]);
+    // The union leaves whole copies of the first two, which replace the sample once the second is needed whole.
+    for line in ["MULTI", "SUNIONCARD 3 C D B", "SDIFFCARD 3 C D B LIMIT 100"] {
+        twins.run(2, Way::Alone, line);
+    }
+    assert_eq!(twins.call(2, &["EXEC"]).items()[1].int(), Some(0));
+}
+
 /// The kinds of values that suit some requests. In these, K stands for any key, N for a number, M for a member, and bars part choices.
 const DRAWN: &[(&[&str], &[&str])] = &[
-    (&["set"], &["SINTERSTORE|SDIFFSTORE|SUNIONSTORE K K K K|", "SINTERCARD 3 K K K LIMIT N", "SMOVE K K M"]),
+    (
+        &["set"],
+        &[
+            "SINTERSTORE|SDIFFSTORE|SUNIONSTORE K K K K|",
+            "SINTERCARD|SDIFFCARD|SUNIONCARD 3 K K K LIMIT N",
+            "SMOVE K K M",
+        ],
+    ),
     (
         &["zset", "zset", "set"],
         &[
             "ZINTER 3 K K K WEIGHTS 0.1|1e16 0.7|inf -1e16|3 AGGREGATE SUM|SUM|MIN WITHSCORES",
             "ZINTERSTORE|ZDIFFSTORE K 2 K K",
             "ZDIFF|ZINTERCARD 3 K K K",
+            "ZINTERCARD 2 K K LIMIT N",
             "ZRANGESTORE K K N N REV|",
             "ZRANGESTORE K K N N BYSCORE REV| LIMIT N N",
         ],
