@@ -11,7 +11,7 @@ use crate::store::hasher;
 use crate::store::types::listpack::Element;
 use crate::text::glob::Glob;
 use crate::text::number::parse_u64_as_c;
-use shoal_protocol::resp::{Args, Output};
+use shoal_protocol::resp::{Args, Output, OwnedArgs};
 
 /// The default of COUNT.
 const COUNT: usize = 10;
@@ -100,6 +100,13 @@ pub(crate) fn is_outdated(cursor: u64, mark: u64) -> bool {
 /// The partition at which a scan goes on; `None` if the `cursor` is beyond the last.
 pub(crate) fn partition_at(cursor: u64) -> Option<u8> {
     u8::try_from((cursor & !(MARKS | RESTARTED)) >> 32).ok()
+}
+
+/// The partition of `cursor`, and the request that continues the scan with these `args` there.
+pub(crate) fn continued(args: Args, cursor: u64) -> Option<(u8, OwnedArgs)> {
+    let mut digits = itoa::Buffer::new();
+    let head = [&args[0], digits.format(cursor).as_bytes()];
+    Some((partition_at(cursor)?, head.into_iter().chain(args.from(2)).collect()))
 }
 
 /// The options.

@@ -3,6 +3,7 @@
 mod flush;
 pub(super) mod resend;
 mod retry;
+mod scan;
 pub(super) mod split;
 pub(super) mod validation;
 
@@ -15,7 +16,6 @@ use crate::engine::client::{Client, Ending, Watching};
 use crate::engine::memcache::page::Position;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Forwarded, Part, Target};
-use crate::engine::place::merge::Scanned;
 use crate::engine::table;
 use crate::engine::table::command::Merge;
 use crate::state::cluster::unknown::Cause;
@@ -195,21 +195,6 @@ impl<'a> PendingRequest<'a> {
         let run = asked.as_ref().map_or_else(first, |asked| asked.run);
         let answer = self.resolve_run(part, run, asked).await;
         numbers.note_answer(&answer);
-        answer
-    }
-
-    /// Continues a SCAN on further nodes after this `answer` of the first.
-    async fn scan_on(&mut self, mut answer: Vec<u8>) -> Vec<u8> {
-        let first = &self.request.parts[0];
-        let mut scanned = Scanned::default();
-        while scanned.add(&answer) {
-            let Some((partition, next)) = scanned.next(first.requests[0].as_args()) else {
-                return scanned.reply(self.request.caller.proto);
-            };
-            let target = Target::Partition(partition);
-            let requests = SmallVec::from([next]);
-            answer = self.resolve(&Part { target, requests, places: Vec::new(), ..*first }, None).await;
-        }
         answer
     }
 

@@ -22,6 +22,7 @@ mod used;
 
 pub(super) use commit::{CommitError, Committed};
 pub(super) use memory::Memory;
+pub(super) use mirror::runs_on_copy;
 pub(super) use postponed::Postponed;
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
@@ -59,6 +60,8 @@ pub(super) enum Abort {
     Unserved,
     /// A script went on without waiting for a reply, and the reply was not what it assumed (`foresight.rs`).
     Unforeseen,
+    /// A script has run on guessed replies, in order to name its keys (`lookahead.rs`).
+    LookedAhead,
     /// The attempt is ordered, delegated or combined, and needs more keys, time or round trips than planned.
     Unplanned,
     /// A key has expired after the attempt's time, before it was locked (`time.rs`).

@@ -208,6 +208,10 @@ impl<'a> Coordinator<'a> {
             if attempt.way != Way::Ordered {
                 self.learned.extend(attempt.locks.iter());
             }
+            // The request must not wait for a node whose keys were only guessed.
+            if abort == Abort::Unserved && self.foresight.lookahead.give_up() {
+                self.learned = Locks::default();
+            }
             // Release the locks before an error is sent. The client's next request could otherwise meet those of its
             // own slow script, and get BUSY.
             if matches!(
@@ -244,6 +248,8 @@ impl<'a> Coordinator<'a> {
                 Abort::Paused => Box::pin(self.origin.pause(self.connection, PAUSED_DELAY)).await,
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
+                // The release of its locks goes first.
+                Abort::LookedAhead => net.sleep(Duration::ZERO).await,
                 Abort::Unforeseen => self.foresight.expect_less(),
                 Abort::NoMemory if has_shared_rounds => self.may_postpone = false,
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
@@ -485,6 +491,9 @@ impl<'a> Coordinator<'a> {
         let ran = script::run(attempt, client, (row, args.clone()), self.proto, &mut self.foresight).await;
         let has_strayed = !declared.includes(&attempt.reached);
         attempt.reached.extend(&reached_before);
+        if has_strayed {
+            attempt.used.note_declared(row.command, args.as_args());
+        }
         if has_strayed && attempt.is_combined() {
             attempt.is_divisible = false;
             attempt.used_by_strays.push(std::mem::take(&mut attempt.used));

@@ -7,6 +7,7 @@
 //!
 //! The participant checks every expectation before the commit. If one was wrong, the next attempt expects less.
 
+use super::lookahead::Lookahead;
 use crate::engine::table::command::{Merge, Spread};
 use crate::engine::table::{self, Row};
 use crate::state::transaction::Expect;
@@ -36,6 +37,7 @@ pub(super) struct Foresight {
     /// The last number that each command has returned, and how often in a row. The map's key is the command's row and
     /// the key's position in the script's call, which is 0 unless the call is [split](Foresight::counts_by_key).
     streaks: HashMap<(usize, usize), (i64, u32)>,
+    pub(super) lookahead: Lookahead,
 }
 
 impl Foresight {

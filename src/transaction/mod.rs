@@ -23,6 +23,7 @@ pub(crate) mod coordinator;
 mod delegate;
 mod foresight;
 mod forgetting;
+mod lookahead;
 mod messages;
 mod outcome;
 pub mod participant;

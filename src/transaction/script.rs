@@ -1,6 +1,6 @@
-//! A script in a distributed transaction. It runs once, on its own stack and in a spare Lua machine. Each command on
+//! A script in a distributed transaction. It runs on its own stack and in a spare Lua machine. Each command on
 //! keys suspends the script until their node has answered, unless the command runs on the mirror (`attempt/mirror.rs`)
-//! or is only queued (`foresight.rs`).
+//! or is only queued (`foresight.rs`). A loop over undeclared keys first runs on guesses, to name them (`lookahead.rs`).
 
 use super::Net;
 use super::attempt::{Abort, Attempt, Pending, Reply, Request, Way};
@@ -123,6 +123,7 @@ pub(super) async fn run(
     *foresight = scripted.foresight.into_inner();
     match scripted.abort.get() {
         Some(abort) => Err(abort),
+        None if foresight.lookahead.is_looking() => Err(Abort::LookedAhead),
         None => Ok(ran),
     }
 }
@@ -245,6 +246,25 @@ async fn reply_to(
     })
 }
 
+/// Runs or queues a command, unless the script looks ahead. Returns its reply as [`reply_to`] does.
+async fn run_command(
+    attempt: &mut Attempt,
+    foresight: &mut Foresight,
+    request: Request<'_>,
+) -> Result<Option<Reply>, Abort> {
+    let new_lock = foresight.lookahead.new_lock(attempt, &request);
+    if foresight.lookahead.takes_over(&request, new_lock) {
+        return foresight.lookahead.guess(&request, new_lock);
+    }
+    let submitted = submit(attempt, foresight, request, 0).await?;
+    let is_awaited = submitted.expect == Expect::Reply;
+    let reply = reply_to(attempt, foresight, request, submitted).await?;
+    if let Some(reply) = &reply {
+        foresight.lookahead.note(&request, new_lock.filter(|_| is_awaited), &reply.bytes);
+    }
+    Ok(reply)
+}
+
 /// Runs a command that counts keys, such as DEL, for one key at a time. No node could check a guess of the sum.
 async fn count_by_key(
     attempt: &mut Attempt,
@@ -287,10 +307,7 @@ impl Remote for Scripted {
             let run = if foresight.counts_by_key(row, args, expect) {
                 Box::pin(count_by_key(attempt, foresight, request)).await.map(Some)
             } else {
-                match submit(attempt, foresight, request, 0).await {
-                    Ok(submitted) => reply_to(attempt, foresight, request, submitted).await,
-                    Err(abort) => Err(abort),
-                }
+                run_command(attempt, foresight, request).await
             };
             match run {
                 // The refusal may be for an earlier, queued command. A retry that waits for each reply finds out.
@@ -315,6 +332,7 @@ impl Remote for Scripted {
         self.pauses.set(self.pauses.get().saturating_add(1));
         let paused = async {
             attempt.check_budget()?;
+            self.foresight.borrow_mut().lookahead.note_pause(is_slow)?;
             if attempt.way == Way::Delegated && self.pauses.get() > MAX_DELEGATED_PAUSES {
                 return Err(Abort::Unplanned);
             }
@@ -326,6 +344,10 @@ impl Remote for Scripted {
             Ok(())
         };
         self.wait(suspend, paused)
+    }
+
+    fn is_looking_ahead(&self) -> bool {
+        self.foresight.borrow().lookahead.is_looking()
     }
 
     fn place(&self, message: &mut Message) {

@@ -3,9 +3,11 @@
 mod combined;
 mod failover;
 mod indexes;
+mod loops;
 mod operands;
 pub mod pipelines;
 mod renewals;
+mod scans;
 mod sweep;
 mod undo;
 mod watch;

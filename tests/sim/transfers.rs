@@ -28,6 +28,15 @@ const SCRIPT: &str = "
         redis.call('APPEND', '{' .. ARGV[i] .. '}:journal', ARGV[4])
     end";
 
+/// An audit of undeclared keys. It reads enough of them to look ahead, and the journals with GET too, so that one loop has all.
+const AUDIT: &str = "
+    local seen = {}
+    for _, name in ipairs(ARGV) do
+        seen[#seen + 1] = redis.call('GET', name)
+        seen[#seen + 1] = #(redis.call('GET', '{' .. name .. '}:journal') or '')
+    end
+    return seen";
+
 #[derive(Clone, Copy, Debug)]
 enum Order {
     Transfer { from: usize, to: usize, amount: i64 },
@@ -103,6 +112,9 @@ fn journal_of(account: &str) -> String {
 fn request(w: &mut World, order: Order, number: usize) -> Vec<String> {
     let (accounts, entry) = (&w.transfers.accounts, format!("{number:0DIGITS$}"));
     let lines: Vec<String> = match order {
+        Order::Audit if number % 2 == 1 => {
+            return vec![format!("EVAL {} 0 {}", sessions::as_word(AUDIT), accounts.join(" "))];
+        }
         Order::Audit => accounts
             .iter()
             .flat_map(|name| [format!("GET {name}"), format!("STRLEN {}", journal_of(name))])

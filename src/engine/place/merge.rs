@@ -9,7 +9,7 @@ use crate::text::error_code::ErrorCode;
 use crate::text::number::parse_i64;
 use redis_protocol::resp2::decode::decode as decode_reply;
 use redis_protocol::resp2::types::{OwnedFrame, Resp2Frame};
-use shoal_protocol::resp::{Args, Output, OwnedArgs, Proto};
+use shoal_protocol::resp::{Args, Output, Proto};
 use smallvec::SmallVec;
 
 /// The decoded elements of answers up to this size count against `maxmemory` during a merge. For larger answers they
@@ -185,12 +185,15 @@ impl Scanned {
         true
     }
 
-    /// The partition at which the SCAN with these `args` goes on, and the request for it; `None` if it is done.
-    pub(crate) fn next(&self, args: Args) -> Option<(u8, OwnedArgs)> {
-        let has_enough = self.keys.len() >= scan::count(args) || self.steps >= SCAN_STEPS;
-        let cursor = scan::cursor(&self.cursor).ok().filter(|cursor| *cursor != 0 && !has_enough)?;
-        let next = [&args[0], &self.cursor].into_iter().chain(args.from(2)).collect();
-        Some((scan::partition_at(cursor)?, next))
+    /// The number of keys so far.
+    pub(crate) fn found(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The cursor at which the SCAN with these `args` goes on; `None` if it is done.
+    pub(crate) fn next_cursor(&self, args: Args) -> Option<u64> {
+        let has_enough = self.found() >= scan::count(args) || self.steps >= SCAN_STEPS;
+        scan::cursor(&self.cursor).ok().filter(|cursor| *cursor != 0 && !has_enough)
     }
 
     /// The reply.

@@ -48,6 +48,8 @@ const MAX_AT_HOST_MS: i64 = 100;
 const MAX_CALLS_TO_LEAVE_HOST: u32 = 100;
 /// The error that ends a script whose run is given up. No client sees it.
 pub(crate) const GIVEN_UP: &str = "The script starts again.";
+/// Stands for a reply that the script ignores.
+const UNREAD: &[u8] = b"+OK\r\n";
 
 /// The distributed transaction that runs a script's commands on keys. `suspend` lets others run until the script's task
 /// is woken.
@@ -64,7 +66,8 @@ pub(crate) trait Remote {
     fn pause(&self, is_slow: bool, suspend: &dyn Fn()) -> Result<(), Ended>;
     /// How long the script has waited for other transactions, in ms.
     fn waited_ms(&self) -> i64;
-
+    /// Whether the script runs on guessed replies, and will start again.
+    fn is_looking_ahead(&self) -> bool;
     /// Puts a `message` of the script behind the events of its commands so far.
     fn place(&self, message: &mut crate::engine::pubsub::Message);
 }
@@ -287,6 +290,9 @@ impl Run<'_, '_, '_> {
             self.cx.keys.stray(Stray::Partition);
             return Err(GIVEN_UP.into());
         }
+        if self.is_looking_ahead() {
+            return self.guess(args, expect, out);
+        }
         let row = self.admit(args).inspect_err(|error| {
             record::error(self.cx.state, self.cx.stats, self.cx.client, error.as_bytes(), false);
             if let Some(row) = table::find_any_count(args) {
@@ -336,6 +342,26 @@ impl Run<'_, '_, '_> {
         let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
         let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
         note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
+        Ok(())
+    }
+
+    fn is_looking_ahead(&self) -> bool {
+        self.remote.as_ref().is_some_and(|remote| remote.is_looking_ahead())
+    }
+
+    /// Gets a guess for the reply to a command, which neither runs nor is counted or logged. One that is not allowed ends the script.
+    #[cold]
+    fn guess(&mut self, args: Args, expect: Expect, out: &mut Output) -> Result<(), String> {
+        let row = table::find(args).ok().filter(|_| self.may_run(args) == Some(true));
+        let guessed = row.zip(self.remote.as_ref()).zip(self.cx.pause).map(|((row, remote), suspend)| {
+            let db = self.cx.client.db;
+            remote.call(RemoteCall { row, args, db, proto: out.proto, expect, needs_memory: false }, suspend)
+        });
+        let Some(Ok(reply)) = guessed else {
+            self.cx.keys.stray(Stray::Partition);
+            return Err(GIVEN_UP.into());
+        };
+        out.raw(reply.as_ref().map_or(UNREAD, |(bytes, _)| bytes));
         Ok(())
     }
 
@@ -463,7 +489,7 @@ impl Run<'_, '_, '_> {
 
 /// Writes and counts the `reply` to a command that a distributed transaction has run, or queued.
 fn note_remote(context: &mut RequestContext, row: &Row, args: Args, reply: Option<(Vec<u8>, u64)>) {
-    let (bytes, nanos) = reply.unwrap_or_else(|| (b"+OK\r\n".to_vec(), 0));
+    let (bytes, nanos) = reply.unwrap_or_else(|| (UNREAD.to_vec(), 0));
     context.out.raw(&bytes);
     if context.client.report.is_on() {
         return record::report::answered_in_script(context.client, row, args, &bytes, nanos);
@@ -499,7 +525,9 @@ impl Host for Run<'_, '_, '_> {
     }
 
     fn log(&mut self, level: i64, text: &str) {
-        log(level, text);
+        if !self.is_looking_ahead() {
+            log(level, text);
+        }
     }
 
     fn count_error(&mut self, text: &[u8]) {

@@ -5,12 +5,13 @@
 //!
 //! Invariant: the real keys are locked, so they stay as they were copied.
 
-use super::{Abort, Attempt, Member, Slot, Way};
+use super::{Abort, Attempt, Member, Request, Slot, Way};
 use crate::cluster::metadata::NodeId;
 use crate::engine::keys::Routed;
 use crate::engine::replay::Replayer;
-use crate::engine::table::command::{Command, Group};
+use crate::engine::table::command::{Command, Group, flag};
 use crate::engine::table::facts::Fact;
+use crate::engine::table::spec;
 use crate::ordered::VecMap;
 use crate::state::keyspace::partition::PartitionSet;
 use crate::state::keyspace::{Held, ScratchPartitions};
@@ -19,6 +20,8 @@ use crate::state::transaction::{
 };
 use crate::store::partial::SMALL_BYTES;
 use crate::transaction::participant::work::Runner;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// Stands for the mirror among the nodes. No node has this identifier.
@@ -37,24 +40,39 @@ pub(super) struct Mirror {
     runner: Box<Runner>,
     /// The partitions in which a command has run that a full node would refuse.
     pub(crate) growing: PartitionSet,
+    /// Set if some keys were only guessed, so that copying them has counted as no access. It has those that commands have used since.
+    accessed: Option<Accessed>,
+}
+
+/// Keys of one database, by partition.
+struct Accessed {
+    db: usize,
+    keys: VecMap<u8, BTreeSet<Vec<u8>>>,
 }
 
 /// Whether `command` does the same on a copy as on the real key. That excludes commands that reveal how a value is
 /// stored, or return versions or cursors.
-pub(super) fn runs_on_copy(command: &Command) -> bool {
+pub(in crate::transaction) fn runs_on_copy(command: &Command) -> bool {
     const TIED_TO_NODE: [Fact; 4] = [Fact::Introspects, Fact::NeedsPrimary, Fact::UsesExtras, Fact::ScansKey];
     !matches!(command.group, Group::Server | Group::Cluster | Group::Search)
         && !TIED_TO_NODE.iter().any(|fact| command.is(*fact))
 }
 
 impl Attempt {
-    /// Takes all planned locks, and mirrors those of the `keys` of database `db` that are small and on other nodes.
-    pub(in crate::transaction) async fn mirror(&mut self, db: usize, keys: &[&[u8]]) -> Result<(), Abort> {
+    /// Takes all planned locks, and mirrors those keys of database `db` that are small and on other nodes. The request has `named` some,
+    /// and others are only `guessed` (`lookahead.rs`).
+    pub(in crate::transaction) async fn mirror(
+        &mut self,
+        db: usize,
+        named: &[&[u8]],
+        guessed: &[&[u8]],
+    ) -> Result<(), Abort> {
         let elsewhere =
             self.locks.partitions().iter().filter(|partition| !self.is_here(*partition)).collect();
         // Combined requests get a lower limit, as many of them would need no copies if they ran alone.
         let limit = if self.is_combined() { SMALL_BYTES } else { MAX_VALUE_BYTES };
-        let slots = self.ask_for_copies(db, keys, elsewhere, limit);
+        let keys = &*if guessed.is_empty() { Cow::from(named) } else { [named, guessed].concat().into() };
+        let slots = self.ask_for_copies(db, keys, named.len(), elsewhere, limit);
         self.flush(|_| true).await?;
         debug_assert!(
             self.nodes.values().all(|member| member.held == member.partitions),
@@ -66,30 +84,48 @@ impl Attempt {
             .iter()
             .map(|key| Use::of(self.sharding.partition_of(db, key), db, key, Mode::Read))
             .collect();
-        self.load_mirror(&copies, mirrored_keys)
+        self.load_mirror(&copies, mirrored_keys)?;
+        if let Some(mirror) =
+            self.mirror.as_mut().filter(|_| !guessed.is_empty() && !self.origin.caller.no_touch)
+        {
+            mirror.accessed = Some(Accessed { db, keys: VecMap::new() });
+        }
+        Ok(())
     }
 
     /// Queues requests for those of the `keys` that lie in these `partitions`, if no value there has more than `limit`
-    /// bytes. The slots are in the order of the partitions.
+    /// bytes. The first `named` keys are not just guessed. The slots are in the order of the partitions.
     pub(super) fn ask_for_copies(
         &mut self,
         db: usize,
         keys: &[&[u8]],
+        named: usize,
         partitions: PartitionSet,
         limit: usize,
     ) -> Vec<Slot> {
         let mut by_partition = VecMap::<u8, Vec<Vec<u8>>>::new();
-        for key in keys {
+        let mut with_named = PartitionSet::default();
+        for (at, key) in keys.iter().enumerate() {
             let partition = self.sharding.partition_of(db, key);
             if partitions.contains(partition) {
                 by_partition.entry(partition).or_default().push(key.to_vec());
             }
+            if at < named {
+                with_named.insert(partition);
+            }
         }
-        let limit = limit.min(MAX_BYTES / keys.len().max(1));
-        let ask = |(partition, keys)| {
+        let (share, has_guessed) = (MAX_BYTES / keys.len().max(1), named < keys.len());
+        let ask = |(partition, keys): (u8, Vec<Vec<u8>>)| {
+            // Guesses in other partitions must not keep a named key out.
+            let own = if has_guessed && with_named.contains(partition) {
+                MAX_BYTES / named / keys.len()
+            } else {
+                0
+            };
+            let limit = limit.min(share.max(own));
             let mut wanted = Wanted { partition, keys, ..Wanted::default() };
             wanted.reads.db = db;
-            wanted.reads.no_touch = self.origin.caller.no_touch;
+            wanted.reads.no_touch = self.origin.caller.no_touch || has_guessed;
             self.queue(
                 self.runner_of(partition),
                 Work::Copy { wanted, values: Values::Small(limit), dbs: vec![db] },
@@ -125,13 +161,52 @@ impl Attempt {
         let mut runner = Runner::new(state, self.id, &self.origin.caller);
         runner.set_time(worker, Some(self.time.fix()));
         let member = Member { partitions, ..Member::default() };
-        self.mirror =
-            Some(Box::new(Mirror { member, scratch, keys, runner, growing: PartitionSet::default() }));
+        self.mirror = Some(Box::new(Mirror {
+            member,
+            scratch,
+            keys,
+            runner,
+            growing: PartitionSet::default(),
+            accessed: None,
+        }));
         Ok(())
     }
 
     pub(super) fn is_mirrored(&self, partition: u8) -> bool {
         self.mirror.as_ref().is_some_and(|mirror| mirror.member.partitions.contains(partition))
+    }
+
+    /// Notes which mirrored keys `request` accesses, if their nodes have yet to hear of that.
+    pub(super) fn note_accesses(&mut self, request: &Request) {
+        let Some(mirror) = &mut self.mirror else { return };
+        let Some(accessed) = &mut mirror.accessed else { return };
+        let Request { row, args, db, .. } = *request;
+        // As in Redis, TTL, TYPE and the like are no accesses.
+        if row.command.group == Group::Generic && row.command.flags.has(flag::READONLY | flag::FAST) {
+            return;
+        }
+        spec::visit(row.command, args, &mut |at, _| {
+            let Some(key) = args.get(at) else { return };
+            let partition = self.sharding.partition_of(db, key);
+            if mirror.member.partitions.contains(partition) {
+                accessed.keys.entry(partition).or_default().insert(key.to_vec());
+            }
+        });
+    }
+
+    /// Queues the accesses to keys of these `partitions` for their nodes, as copies from no database.
+    fn pass_on_accesses(&mut self, partitions: PartitionSet) {
+        for partition in partitions.iter() {
+            let Some(accessed) = self.mirror.as_mut().and_then(|mirror| mirror.accessed.as_mut()) else {
+                return;
+            };
+            if let Some(keys) = accessed.keys.remove(&partition) {
+                let mut wanted = Wanted { partition, keys: Vec::from_iter(keys), ..Wanted::default() };
+                wanted.reads.db = accessed.db;
+                let node = self.node_of(partition).expect("it was enlisted");
+                self.queue(node, Work::Copy { wanted, values: Values::Whole, dbs: Vec::new() });
+            }
+        }
     }
 
     /// Does the work that is queued for the mirror.
@@ -180,6 +255,7 @@ impl Attempt {
         }
         let growing = mirror.growing;
         let writes = mirror.member.writes;
+        self.pass_on_accesses(partitions);
         for (partition, change) in self.take_mirrored(partitions)? {
             let node = self.runner_of(partition);
             // Writes have asked for their locks, but a read may have removed an expired key, which needs a write lock

@@ -102,7 +102,7 @@ impl Attempt {
         has_waited: Option<bool>,
     ) -> Result<Delegated, CommitError> {
         let others = self.locks.partitions().iter().filter(|number| *number != decider).collect();
-        let slots = self.ask_for_copies(call.db, keys, others, MAX_CARRIED_BYTES);
+        let slots = self.ask_for_copies(call.db, keys, keys.len(), others, MAX_CARRIED_BYTES);
         let commit = async move |attempt: &mut Attempt| {
             attempt.commit_at(decider, slots, call, source, has_waited).await
         };

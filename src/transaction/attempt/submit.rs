@@ -124,6 +124,7 @@ impl Attempt {
             // A reply from the mirror costs no round trip, so there is no need to guess it.
             request.expect = Expect::Reply;
         }
+        self.note_accesses(&request);
         self.track(&request);
         self.used.note(request.db, command, args);
         self.messages.note_command(&self.sharding, request.db, command, args);
@@ -308,7 +309,7 @@ impl Attempt {
             }
             // A step with the maximum COUNT ends the call. The exception is one that stopped at another node's
             // partition, as it may have seen only a few keys.
-            match scanned.next(request.args) {
+            match scanned.next_cursor(request.args).and_then(|cursor| scan::continued(request.args, cursor)) {
                 Some((next_partition, next_args))
                     if count != MAX_SCAN_COUNT || !share.contains(next_partition) =>
                 {

@@ -2,7 +2,7 @@
 
 use crate::engine::table::command::Command;
 use crate::engine::table::needs::other_database;
-use crate::engine::table::{self};
+use crate::engine::table::{self, spec};
 use crate::state::State;
 use crate::state::keyspace::partition::has_hash_tag;
 use crate::store::hasher::hash;
@@ -20,6 +20,8 @@ pub(in crate::transaction) struct UsedKeys {
     common: Option<(usize, SmallVec<u8, 48>)>,
     /// The hashes of the first few distinct keys.
     hashes: ArrayVec<u32, 16>,
+    /// The length of a key that a script has declared, and with which the common prefix begins.
+    namespace_len: Option<usize>,
 }
 
 impl UsedKeys {
@@ -51,14 +53,35 @@ impl UsedKeys {
         }
     }
 
+    /// Notes the declared keys of a script that has just run. Some declare only the namespace of their keys, such as `jobs` for
+    /// `jobs:waiting`. A call goes to the partition of that key, so the region has to include it.
+    pub(in crate::transaction) fn note_declared(&mut self, command: &Command, args: Args) {
+        let Some((_, common)) = &self.common else { return };
+        let is_namespace = |key: &&[u8]| {
+            let rest = common.strip_prefix(*key).filter(|_| !key.is_empty());
+            rest.and_then(<[u8]>::first).is_some_and(|byte| SEPARATORS.contains(byte))
+        };
+        spec::visit(command, args, &mut |at, _| {
+            let len = args.get(at).filter(is_namespace).map(<[u8]>::len);
+            self.namespace_len = self.namespace_len.into_iter().chain(len).min();
+        });
+    }
+
+    /// The database and the prefix of a region for the keys.
+    fn prefix(&self) -> Option<(usize, &[u8])> {
+        let (db, common) = self.common.as_ref()?;
+        let to_separator = || Some(common.iter().rposition(|byte| SEPARATORS.contains(byte))? + 1);
+        let len = self.namespace_len.filter(|len| *len < common.len()).or_else(to_separator)?;
+        Some((*db, &common[..len]))
+    }
+
     /// Counts a committed transaction for its prefix, if it has one.
     pub(in crate::transaction) fn report(&self, state: &State) {
         if self.hashes.len() > 1
-            && let Some((db, common)) = &self.common
-            && let Some(last) = common.iter().rposition(|byte| SEPARATORS.contains(byte))
+            && let Some((db, prefix)) = self.prefix()
             && state.makes_regions()
         {
-            state.regions.count(*db, &common[..=last], &self.hashes, state.cluster.now_ns());
+            state.regions.count(db, prefix, &self.hashes, state.cluster.now_ns());
         }
     }
 }

@@ -43,6 +43,9 @@ impl Coordinator<'_> {
         for (row, args) in request.requests.iter().filter(|(row, _)| row.is(Fact::CallsFunction)) {
             Box::pin(script::borrow_library(attempt, row, args.as_args(), &mut self.foresight)).await?;
         }
+        let may_mirror = is_plain && self.may_copy() && self.foresight.queues();
+        let may_look_ahead = plan.has_scripts && may_mirror && may_look_ahead(attempt);
+        self.foresight.lookahead.begin(may_look_ahead.then_some(self.client.db));
         let may_order = is_plain && !attempt.holds_anything();
         match plan.order(state, request).filter(|order| may_order && self.allows(plan, order)) {
             Some(InTurn { locks, decider }) => {
@@ -63,7 +66,9 @@ impl Coordinator<'_> {
                 return Err(Abort::Unplanned);
             }
             None => {
-                attempt.plan(plan.locks().chain(self.learned.iter())).await?;
+                let sharding = attempt.sharding.clone();
+                let guessed = self.foresight.lookahead.locks(&sharding, self.client.db);
+                attempt.plan(plan.locks().chain(self.learned.iter()).chain(guessed)).await?;
                 attempt.time.may_abort = self.late_attempts < MAX_LATE_ATTEMPTS;
                 let is_on_all_keys =
                     request.requests.iter().any(|(row, _)| row.command.flags.has(flag::ATOMIC));
@@ -78,9 +83,11 @@ impl Coordinator<'_> {
         // What cannot be undone must not happen before the watches are known to hold.
         let is_undoable = !plan.has_keyless && plan.indivisible == 0 && !state.monitors.any();
         let checks = watches::queue(attempt, &request.watching, is_undoable);
-        let saves_rounds = !plan.joined.is_empty() && (plan.has_scripts || plan.indivisible > 1);
-        if is_plain && saves_rounds && self.may_copy() && self.foresight.queues() {
-            Box::pin(attempt.mirror(self.client.db, &plan.joined)).await?;
+        if may_mirror && (plan.has_scripts || plan.indivisible > 1) {
+            let guessed = Vec::from_iter(self.foresight.lookahead.keys());
+            if !plan.joined.is_empty() || !guessed.is_empty() {
+                Box::pin(attempt.mirror(self.client.db, &plan.joined, &guessed)).await?;
+            }
         }
         watches::check(attempt, &request.watching, checks).await.map(|()| None)
     }
@@ -147,6 +154,16 @@ impl Coordinator<'_> {
         };
         Ok(self.answer(attempt, request.kind, &request.requests, [done]))
     }
+}
+
+/// Whether the scripts of `attempt` may run on guessed replies. Monitors would be shown made-up commands, and a key that the script
+/// turns out not to need could lie in a partition that nobody serves.
+fn may_look_ahead(attempt: &Attempt) -> bool {
+    let state = attempt.state();
+    !attempt.is_combined()
+        && attempt.loans.is_empty()
+        && !state.monitors.any()
+        && state.cluster.local_map().is_all_served()
 }
 
 /// Whether `request` is a DEL or the like, and a write behind it could be refused or evict keys unless its memory is free by then.

@@ -1,6 +1,7 @@
 //! Regions that the cluster makes and dissolves by itself.
 
 use super::{home_of, regions};
+use crate::commands::keyspace::info;
 use crate::harness::asking::says;
 use crate::harness::cluster::Cluster;
 use crate::harness::text;
@@ -48,6 +49,20 @@ mod long {
         assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
         assert_eq!(says(&mut client, "CONFIG SET region-auto no"), "+OK");
         cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
+    }
+
+    #[test]
+    fn a_region_includes_the_namespace_that_a_script_declares() {
+        const CALL: &str = "EVAL \"redis.call('incr', KEYS[1] .. ':id') return redis.call('incr', KEYS[1] .. ':sent')\" 1 jobs";
+        let cluster = Cluster::start_with(3, AUTO);
+        let mut client = cluster.nodes[0].connect();
+        pipeline(&mut client, [CALL; 600]);
+        await_region(&cluster, "jobs");
+        cluster.await_that("its calls are no distributed transactions", || {
+            let before = info(&mut client, "shoal_transactions_locked");
+            (0..20).for_each(|_| assert!(says(&mut client, CALL).starts_with(':')));
+            info(&mut client, "shoal_transactions_locked") == before
+        });
     }
 
     #[test]
