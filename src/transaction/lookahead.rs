@@ -104,7 +104,7 @@ impl Lookahead {
     }
 
     /// The lock on the only key of `request`, if a mirror could have that key and `attempt` does not know of it yet. A key of this
-    /// node takes no round trip.
+    /// node takes no round trip, so it begins no look. But it shows that one makes progress.
     pub(super) fn new_lock(&self, attempt: &Attempt, request: &Request) -> Option<Use> {
         let command = request.row.command;
         let is_wanted = self.db == Some(request.db)
@@ -118,8 +118,8 @@ impl Lookahead {
         let locks =
             certain_uses(attempt.state(), &attempt.sharding, request.db, (command, request.args), false);
         let [lock] = *locks else { return None };
-        let is_new = attempt.locks.mode_of(lock).is_none() && !attempt.state().cluster.leads(lock.partition);
-        is_new.then_some(lock)
+        let counts = self.is_looking() || !attempt.state().cluster.leads(lock.partition);
+        (counts && attempt.locks.mode_of(lock).is_none()).then_some(lock)
     }
 
     /// Whether `request`, which needs this [`new_lock`](Lookahead::new_lock), gets a [guess](Lookahead::guess) for its reply.
@@ -127,7 +127,7 @@ impl Lookahead {
         self.has_called = true;
         // Another attempt would see the accesses of this one.
         if request.row.is(Fact::Introspects) {
-            self.db = None;
+            self.forbid();
         }
         let is_in_loop = || self.commands.get(&request.row.id).is_some_and(|it| it.reads >= MIN_READS);
         if new_lock.is_some() && self.bytes < MAX_BYTES && is_in_loop() {
@@ -152,13 +152,18 @@ impl Lookahead {
         }
     }
 
-    /// Notes that the script has paused, and whether it `is_slow`. An error ends the look.
-    pub(super) fn note_pause(&mut self, is_slow: bool) -> Result<(), Abort> {
+    /// Keeps the present attempt from beginning a look.
+    pub(super) fn forbid(&mut self) {
+        self.db = None;
+    }
+
+    /// Notes that the script has paused. An error ends the look.
+    pub(super) fn note_pause(&mut self) -> Result<(), Abort> {
         self.pauses += usize::from(!std::mem::take(&mut self.has_called));
-        if !is_slow && self.pauses <= MAX_PAUSES {
+        if self.pauses <= MAX_PAUSES {
             return Ok(());
         }
-        self.db = None;
+        self.forbid();
         if self.is_looking() { Err(Abort::LookedAhead) } else { Ok(()) }
     }
 

@@ -297,8 +297,11 @@ impl Remote for Scripted {
     }
 
     fn call(&self, call: RemoteCall, suspend: &dyn Fn()) -> Result<Option<(Vec<u8>, u64)>, Ended> {
-        let RemoteCall { row, args, db, proto, expect, needs_memory } = call;
+        let RemoteCall { row, args, db, proto, expect, needs_memory, is_unnoticed } = call;
         let foresight = &mut *self.foresight.borrow_mut();
+        if !is_unnoticed {
+            foresight.lookahead.forbid();
+        }
         let queues = foresight.queues();
         let request =
             Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
@@ -332,7 +335,7 @@ impl Remote for Scripted {
         self.pauses.set(self.pauses.get().saturating_add(1));
         let paused = async {
             attempt.check_budget()?;
-            self.foresight.borrow_mut().lookahead.note_pause(is_slow)?;
+            self.foresight.borrow_mut().lookahead.note_pause()?;
             if attempt.way == Way::Delegated && self.pauses.get() > MAX_DELEGATED_PAUSES {
                 return Err(Abort::Unplanned);
             }

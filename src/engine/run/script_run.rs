@@ -81,6 +81,8 @@ pub(crate) struct RemoteCall<'a> {
     pub(crate) expect: Expect,
     /// Whether it is refused by a node that is out of memory.
     pub(crate) needs_memory: bool,
+    /// Whether the script could start again unnoticed: none of its commands has been counted, and it has not been found slow.
+    pub(crate) is_unnoticed: bool,
 }
 
 /// The attempt to run a script is over, and the script has to end.
@@ -339,7 +341,8 @@ impl Run<'_, '_, '_> {
             }
             return Ok(());
         };
-        let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory };
+        let is_unnoticed = context.client.report.is_on() && !self.running.has_overrun();
+        let call = RemoteCall { row, args, db, proto: context.out.proto, expect, needs_memory, is_unnoticed };
         let reply = remote.call(call, suspend).inspect_err(|Ended| cx.keys.stray(Stray::Partition));
         note_remote(&mut context, row, args, reply.map_err(|Ended| GIVEN_UP)?);
         Ok(())
@@ -355,7 +358,18 @@ impl Run<'_, '_, '_> {
         let row = table::find(args).ok().filter(|_| self.may_run(args) == Some(true));
         let guessed = row.zip(self.remote.as_ref()).zip(self.cx.pause).map(|((row, remote), suspend)| {
             let db = self.cx.client.db;
-            remote.call(RemoteCall { row, args, db, proto: out.proto, expect, needs_memory: false }, suspend)
+            remote.call(
+                RemoteCall {
+                    row,
+                    args,
+                    db,
+                    proto: out.proto,
+                    expect,
+                    needs_memory: false,
+                    is_unnoticed: true,
+                },
+                suspend,
+            )
         });
         let Some(Ok(reply)) = guessed else {
             self.cx.keys.stray(Stray::Partition);
@@ -547,11 +561,14 @@ impl Host for Run<'_, '_, '_> {
         // busy are done.
         let is_slow = !self.note_overrun() && self.running.has_overrun();
         let holds_up_clients = self.must_leave_host();
+        // A SCRIPT KILL would end only this run, and the script would start again.
+        let must_stop_guessing = self.running.has_overrun() && self.is_looking_ahead();
         let cx = &mut *self.cx;
         let holds_up_replication = cx.keys.looks_only && cx.clock.unix_ms - self.began_ms > MAX_ON_COPIES_MS;
         let goes_on = !cx.keys.has_strayed()
             && !holds_up_replication
             && !holds_up_clients
+            && !must_stop_guessing
             && match (&self.remote, cx.pause) {
                 (Some(remote), Some(suspend)) => remote.pause(is_slow, suspend).is_ok(),
                 // Another node may serve the keys afterwards.

@@ -28,7 +28,7 @@ use std::rc::Rc;
 pub(super) const MIRROR: NodeId = 0;
 /// The largest value that is mirrored, in bytes. Copying it takes about as long as a round trip within a data centre.
 const MAX_VALUE_BYTES: usize = 32 << 10;
-/// How many bytes all copies of an attempt may take.
+/// How many bytes all copies of an attempt may take. If some keys are guessed, those beside named keys may take as much again.
 const MAX_BYTES: usize = 2 << 20;
 
 pub(super) struct Mirror {

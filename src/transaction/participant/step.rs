@@ -318,8 +318,10 @@ fn grows_any(step: &Step, predicate: impl Fn(usize) -> bool) -> bool {
         && step.work.iter().any(|work| match work {
             Work::Call(call) | Work::Defer(_, call) => predicate(call.db),
             // A delegated transaction only copies here. Its changes arrive after the commit, when they can no longer be
-            // refused.
-            Work::Copy { wanted, .. } if step.end != End::Continue => predicate(wanted.reads.db),
+            // refused. A copy from no database only records accesses.
+            Work::Copy { wanted, dbs, .. } if step.end != End::Continue && !dbs.is_empty() => {
+                predicate(wanted.reads.db)
+            }
             Work::Apply(_, change) => change.keys.iter().any(|(db, _)| predicate(*db)),
             _ => false,
         })

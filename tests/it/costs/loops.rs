@@ -53,6 +53,7 @@ fn a_loop_over_a_list_of_ids_takes_a_few_round_trips() {
         "for i, id in ipairs(ids) do r[i] = {redis.call('HGETALL', 'item:' .. id), redis.call('TTL', 'next:' .. id)} end",
         "for i, id in ipairs(ids) do r[i] = redis.call('GET', 'next:' .. id) end \
          for i, id in ipairs(ids) do r[i] = r[i] .. redis.call('HGET', 'item:' .. id, 'name') end",
+        "for i, id in ipairs(ids) do for n = 1, 9 do r[i] = redis.call('GET', 'next:' .. id) end end",
         "for i, id in ipairs(ids) do if redis.call('GET', 'next:' .. id) == '250' then return id end end",
         "for i, id in ipairs(ids) do \
          redis.call('HINCRBY', 'item:' .. id, 'sold', redis.call('HGET', 'item:' .. id, 'price')) end",
