@@ -169,9 +169,9 @@ mod long {
     use super::*;
     use crate::harness::cluster::signal;
 
-    /// The messages between the nodes for requests of many clients that arrive together. `None` if one has lost its core for so
-    /// long that its command counts as slow, which makes all clients leave their host.
-    fn messages(workers: &str, request: &str) -> Option<i64> {
+    /// The messages between the nodes for requests of many clients that arrive together. Also whether one has lost its core for so
+    /// long that its command counts as slow, which may make all clients leave their host.
+    fn messages(workers: &str, request: &str) -> (i64, bool) {
         let directives = ["--workers", workers, LONG_LEASE, LOG_SLOW];
         let cluster = Cluster::start_with(3, &directives);
         let mut clients = crowd(&cluster.nodes[0], 128);
@@ -190,21 +190,24 @@ mod long {
         };
         let before = after_rounds(5);
         let count = after_rounds(50) - before;
-        (!has_been_slow(&cluster.nodes[0], request)).then_some(count)
+        (count, has_been_slow(&cluster.nodes[0], request))
     }
 
     #[test]
     fn more_workers_cause_at_most_twice_the_messages() {
         for request in ["SET k# v\r\n", "MSET a# 1 b# 2\r\n"] {
             repeat_if_stalled(|| {
-                let counts = ["1", "4", "16", "64"].map(|workers| {
-                    (0..TRIES)
-                        .find_map(|_| messages(workers, request))
-                        .unwrap_or_else(|| disturbed("commands are slow"))
+                // One worker has no host to leave.
+                let (base, _) = messages("1", request);
+                let counts = ["4", "16", "64"].map(|workers| {
+                    // A slow command only adds messages, so it spoils no count that is low enough.
+                    let mut tries = (0..TRIES).map(|_| messages(workers, request));
+                    let valid = tries.find(|(count, was_slow)| *count <= 2 * base || !was_slow);
+                    valid.unwrap_or_else(|| disturbed("commands are slow")).0
                 });
-                println!("{request:?}: {counts:?}");
-                if counts.iter().any(|count| *count > 2 * counts[0]) {
-                    disturbed(format!("{request:?}: {counts:?}"));
+                println!("{request:?}: {base} with one worker, and {counts:?}");
+                if counts.iter().any(|count| *count > 2 * base) {
+                    disturbed(format!("{request:?}: {base} with one worker, and {counts:?}"));
                 }
             });
         }
