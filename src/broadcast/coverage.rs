@@ -25,6 +25,11 @@ pub(super) async fn run(worker: Rc<Worker>) {
         state.ask_for(chosen.coverage);
         let completing = async {
             if !audience.coverage.is_complete(chosen) {
+                if audience.coverage.is_narrow() {
+                    // By then, this node knows their eras, and has closed the subscribers that have a gap.
+                    audience.contacts.wait_for(|_| state.has_heard_members()).await;
+                    state.begin_era();
+                }
                 for _ in 0..2 {
                     barriers += 1;
                     audience.contacts.wait_for(|_| state.have_members_passed(barriers)).await;

@@ -58,7 +58,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         for node in unserved {
             let linking = spawn_local(keep_link(Rc::clone(&worker), Arc::clone(node)));
-            served.push((Arc::clone(node), [linking, spawn_local(send(Arc::clone(node)))]));
+            served
+                .push((Arc::clone(node), [linking, spawn_local(send(Arc::clone(state), Arc::clone(node)))]));
         }
         let has_gateways = neighbours.iter().any(|node| is_gateway(node.outbox.node));
         let interval = if has_gateways { UPKEEP_INTERVAL / 2 } else { UPKEEP_INTERVAL };
@@ -110,7 +111,7 @@ async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
 }
 
 /// Sends `node` its items, on whichever link there is.
-async fn send(node: Arc<Neighbour>) {
+async fn send(state: Arc<State>, node: Arc<Neighbour>) {
     loop {
         let seen = node.linked.get();
         let relinked = node.linked.wait_for(|now| now != seen);
@@ -124,7 +125,7 @@ async fn send(node: Arc<Neighbour>) {
             biased;
             _ = sender.ended() => {}
             () = relinked => {}
-            Err(error) = send_on(&node.outbox, &sender, kind::NOTICES, |_| {}) => {
+            Err(error) = send_on(&state, &node.outbox, &sender, kind::NOTICES, |_| {}) => {
                 sender.close();
                 if matches!(error, CallError::Refused(_) | CallError::TooLarge(_)) {
                     tracing::warn!("messages for node {:016x} are dropped: {error}", node.outbox.node);
@@ -137,6 +138,7 @@ async fn send(node: Arc<Neighbour>) {
 
 /// Sends the items of `outbox` in frames of this `kind`, until that fails. Calls `arrived` with each batch that is acknowledged.
 pub(super) async fn send_on(
+    state: &State,
     outbox: &Outbox,
     sender: &Sender,
     kind: u8,
@@ -159,7 +161,8 @@ pub(super) async fn send_on(
                 return Poll::Pending;
             }
             let batch = ready!(outbox.poll_batch(task));
-            let payload = crate::memory::aside(|| notice::encode_items(&batch.items));
+            let payload =
+                crate::memory::aside(|| notice::encode_items(&batch.items, state.audience.eras.latest()));
             let bytes = payload.len();
             sent.push_back((sender.force_request(kind, payload.into(), false)?, batch, bytes));
             sent_bytes += bytes;

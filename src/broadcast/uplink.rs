@@ -91,7 +91,7 @@ async fn send_to(worker: &Worker, node: NodeId) {
     };
     tokio::select! {
         biased;
-        Err(why) = send_on(&state.audience.uplink, &sender, kind::UPLINK, arrived) => {
+        Err(why) = send_on(state, &state.audience.uplink, &sender, kind::UPLINK, arrived) => {
             tracing::debug!("node {node:016x} passes no more messages on: {why}");
         }
         _ = link.run(|_, _| {}) => {}

@@ -9,7 +9,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `audience.rs`, `remote_subscribers.rs`, `census.rs` | know the subscriptions of all nodes |
-//! | `beginning.rs`, `coverage.rs` | let a subscription begin at one place of the order |
+//! | `beginning.rs`, `coverage.rs`, `era.rs` | let a subscription begin at one place of the order |
 //! | `../replication/notices.rs` | records the messages of a write with it, as a *notice* (`notice.rs`) |
 //! | `outbox.rs` | keeps them for a node until it has them |
 //! | `hub.rs`, `relay.rs` | pass them through one node, which gives them their order, and drop duplicates |
@@ -22,6 +22,7 @@ pub(crate) mod beginning;
 pub(crate) mod census;
 pub(crate) mod coverage;
 mod delivery;
+mod era;
 pub(crate) mod hub;
 mod listing;
 pub(crate) mod neighbour;

@@ -1,6 +1,7 @@
 //! Clients that publish, plainly and in transactions and scripts, and clients that subscribe. What must hold:
 //!
 //! - No message arrives twice, and none that was refused.
+//! - No subscriber hears a message that was acknowledged before it came.
 //! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed,
 //!   or that has reached its node after its SUBSCRIBE, or that follows one of its connection which the subscriber has heard.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
@@ -166,7 +167,7 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
 pub fn check(w: &mut World) {
     let Messages { published, subscribers, .. } = std::mem::take(&mut w.messages);
     check_agreement(&subscribers);
-    for Subscriber { session, channels, arrived, confirmed, left, .. } in subscribers {
+    for Subscriber { session, channels, sent, arrived, confirmed, left } in subscribers {
         let at = session.node();
         let mut heard = BTreeSet::new();
         let (mut first, mut latest) = (BTreeMap::new(), BTreeMap::new());
@@ -175,10 +176,13 @@ pub fn check(w: &mut World) {
             let number = crate::lists::element(&push.items()[2]);
             assert!(heard.insert(number), "message {number} has arrived twice at n{at}");
             assert_ne!(published[&number].said, Said::Nobody, "message {number} has arrived at n{at}");
-            // A new hub may repeat older ones for a node that has been down.
-            if published[&number].ended > arrived {
-                first.entry((published[&number].publisher, published[&number].channel)).or_insert(number);
+            let Message { publisher, channel, ended, ref said, .. } = published[&number];
+            // One that has no answer may take effect at any time.
+            if ended > arrived {
+                first.entry((publisher, channel)).or_insert(number);
             }
+            let is_past = ended < sent && matches!(said, Said::Reply(_));
+            assert!(!is_past, "message {number} was answered before its subscriber came to n{at}");
             let before = published[&number].publisher.and_then(|publisher| latest.insert(publisher, number));
             let before =
                 before.max(published[&number].key.as_ref().and_then(|key| latest_of_key.insert(key, number)));

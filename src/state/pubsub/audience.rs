@@ -9,6 +9,7 @@
 use super::Kind;
 use super::beginning::Beginnings;
 use super::coverage::{Coverage, OwnCoverage};
+use super::era::Eras;
 use super::neighbour::Neighbour;
 use super::notice::{Cause, Item, Message, OVERHEAD_BYTES, Parcel, Publisher, ReleasedRequest, Route};
 use super::order::Sequencer;
@@ -41,6 +42,7 @@ pub(crate) struct Audience {
     pub(crate) uplink: Arc<Outbox>,
     pub(crate) beginnings: Beginnings,
     pub(crate) coverage: OwnCoverage,
+    pub(crate) eras: Eras,
     pub(super) uplinks: Mutex<Uplinks>,
     /// Whether gateways are listed that cannot have reached this member, as it has not been up yet.
     pub(super) lacks_gateways: AtomicBool,
@@ -97,7 +99,7 @@ impl Audience {
     }
 
     /// Whether `holds` for any of the [reachable](Audience::reachable) members.
-    fn any(&self, holds: impl Fn(&Neighbour) -> bool) -> bool {
+    pub(super) fn any(&self, holds: impl Fn(&Neighbour) -> bool) -> bool {
         self.neighbours.read().iter().any(|node| node.outbox.is_open() && holds(node))
     }
 
@@ -269,7 +271,8 @@ impl State {
     fn route_to(&self, targets: &Targets) -> Route {
         // Without a lease, this node may not know all nodes with subscribers.
         let knows_all = !self.uses_uplink() && self.cluster.has_lease();
-        Route::new(targets.addresses(self.cluster.me(), self.follows_map()).filter(|_| knows_all))
+        let to = targets.addresses(self.cluster.me(), self.follows_map()).filter(|_| knows_all);
+        Route { era: self.era(), ..Route::new(to) }
     }
 
     fn submit(&self, client: u64, steps: Vec<ReleasedRequest>, route: Route) -> Arrivals {
@@ -340,12 +343,22 @@ impl State {
 
     /// Whether all members that are up have passed the barrier with this `number`. Those that lack it are sent it.
     pub(crate) fn have_members_passed(&self, number: u64) -> bool {
+        self.holds_for_members(|node| node.has_passed(self, number))
+    }
+
+    /// Whether they all have answered a probe in this lease epoch.
+    pub(crate) fn has_heard_members(&self) -> bool {
+        self.holds_for_members(|node| node.is_current(self))
+    }
+
+    /// Whether it `holds` for all members that are up. It is called for each.
+    fn holds_for_members(&self, holds: impl Fn(&Neighbour) -> bool) -> bool {
         if !self.knows_neighbours() {
             return false;
         }
         let neighbours = self.audience.neighbours.read();
         let members = neighbours.iter().filter(|node| !is_gateway(node.outbox.node) && self.awaits(node));
-        members.filter(|node| !node.has_passed(self, number)).count() == 0
+        members.filter(|node| !holds(node)).count() == 0
     }
 
     /// Whether the map has this node, and its neighbours are those of that map.
@@ -462,7 +475,8 @@ mod tests {
         let state = State::new(Default::default(), 1, Default::default());
         let node = add_neighbour(&state);
         let receive = |number, item| {
-            node.receive(&state, 0, Items { all: vec![(number, item, Route::default())], knows_hub: true })
+            let all = vec![(number, item, Route::default())];
+            node.receive(&state, 0, Items { all, knows_hub: true, era: 0 })
         };
         let is_awaited = || {
             let step = ReleasedRequest { holds: vec![1], ..ReleasedRequest::default() };

@@ -92,6 +92,11 @@ impl OwnCoverage {
         self.demand.lock().complete == leased
     }
 
+    /// Whether no subscription can begin until the next barriers are passed.
+    pub(crate) fn is_narrow(&self) -> bool {
+        self.demand.lock().complete.coverage == Coverage::Subscriptions
+    }
+
     /// Notes that all messages which were made before the others knew of it have been delivered.
     pub(crate) fn note_complete(&self, leased: Leased) {
         self.demand.lock().complete = leased;

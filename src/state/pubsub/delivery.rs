@@ -20,6 +20,7 @@ use crate::state::clients::{ClientShared, Mail, client_flag};
 use crate::state::keyspace::events::key_in_text;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::replication::Waits;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl State {
@@ -184,10 +185,7 @@ impl State {
     /// Also drops what waits for them in `order`. Its releases may be lost, and later subscribers would hear it out of turn.
     fn close_subscribers_of(&self, order: &mut Sequencer) {
         order.clear();
-        let mut clients = self.clients.all();
-        clients.retain(|client| {
-            client.has_flag(client_flag::RELIES_ON_MESSAGES) && !client.has_flag(client_flag::HAS_GAP)
-        });
+        let clients = self.reliant_subscribers();
         for client in &clients {
             client.set_flag(client_flag::HAS_GAP, true);
             client.send(Mail::Close);
@@ -198,6 +196,15 @@ impl State {
                 clients.len()
             );
         }
+    }
+
+    /// The clients whose subscriptions have begun, and that have not been closed for a gap.
+    pub(super) fn reliant_subscribers(&self) -> Vec<Arc<ClientShared>> {
+        let mut clients = self.clients.all();
+        clients.retain(|client| {
+            client.has_flag(client_flag::RELIES_ON_MESSAGES) && !client.has_flag(client_flag::HAS_GAP)
+        });
+        clients
     }
 
     /// Invalidates all that clients have read of the partitions that `node` serves.

@@ -96,8 +96,8 @@ impl State {
                 targets.add(&outbox);
             }
         }
-        let mut onward =
-            Route { made_ms: route.made_ms, abandoned_by: route.abandoned_by, ..Route::default() };
+        let Route { made_ms, abandoned_by, era, .. } = *route;
+        let mut onward = Route { made_ms, abandoned_by, era, ..Route::default() };
         let mut unawaited = Targets::default();
         // A barrier has to wait for the held notices of all nodes, which only the hub sees (`broadcast/coverage.rs`).
         if matches!(&item, Item::Notice(notice) if notice.hold.is_some() && !self.is_of_former_primary(notice))
@@ -106,7 +106,7 @@ impl State {
         }
         let (item, is_for_all, returns) = match item {
             Item::Notice(notice) if notice.entry.is_some() => {
-                onward = Route::default();
+                onward = Route { era, ..Route::default() };
                 (Item::Notice(notice), false, true)
             }
             Item::Notice(notice) => {

@@ -245,6 +245,7 @@ impl Neighbour {
         if process != self.outbox.process() {
             return;
         }
+        state.audience.eras.note(items.era);
         if self.knows_hub.lock().replace(items.knows_hub).is_none() {
             state.audience.contacts.increase();
         }

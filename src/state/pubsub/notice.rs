@@ -128,6 +128,9 @@ pub(crate) struct Route {
     /// Set in an [`Item::Subscribers`] by which its sender asks for another coverage.
     #[prost(enumeration = "Coverage", optional, tag = "6")]
     pub(crate) coverage: Option<i32>,
+    /// The era in which it was made (`era.rs`), or 0.
+    #[prost(uint64, tag = "7")]
+    pub(crate) era: u64,
 }
 
 /// Some nodes.
@@ -245,6 +248,8 @@ struct Fields {
     routes: Vec<Route>,
     #[prost(bool, tag = "3")]
     knows_hub: bool,
+    #[prost(uint64, tag = "4")]
+    era: u64,
 }
 
 /// The content of a frame.
@@ -253,10 +258,12 @@ pub(crate) struct Items {
     pub(crate) all: Vec<(u64, Item, Route)>,
     /// False if the sender is of 0.4.0.
     pub(crate) knows_hub: bool,
+    /// The latest era that the sender knows, or 0.
+    pub(crate) era: u64,
 }
 
-/// Encodes numbered `parcels`. The databases of their changes follow the last item, and then their [`Fields`].
-pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
+/// Encodes numbered `parcels` in this `era`. The databases of their changes follow the last item, and then their [`Fields`].
+pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)], era: u64) -> Vec<u8> {
     let items = Vec::from_iter(parcels.iter().map(|(number, parcel)| (*number, &parcel.item)));
     let changes = items.iter().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_ref(change),
@@ -267,14 +274,14 @@ pub(crate) fn encode_items(parcels: &[(u64, Arc<Parcel>)]) -> Vec<u8> {
     let routes = parcels.iter().map(|(_, parcel)| &parcel.route);
     let has_any = routes.clone().any(|route| *route != Route::default());
     let fields =
-        Fields { routes: if has_any { routes.cloned().collect() } else { Vec::new() }, knows_hub: true };
+        Fields { routes: if has_any { routes.cloned().collect() } else { Vec::new() }, knows_hub: true, era };
     crate::state::transaction::encode(&(items, dbs, Numbered(fields)))
 }
 
 /// The inverse of [`encode_items`].
 pub(crate) fn decode_items(bytes: &[u8]) -> std::io::Result<Items> {
     type Encoded = (Vec<(u64, Item)>, Vec<Option<usize>>, Numbered<Fields>);
-    let (mut items, dbs, Numbered(Fields { routes, knows_hub })): Encoded =
+    let (mut items, dbs, Numbered(Fields { routes, knows_hub, era })): Encoded =
         postcard::from_bytes(bytes).map_err(std::io::Error::other)?;
     let changes = items.iter_mut().flat_map(|(_, item)| match item {
         Item::Changed(change) => std::slice::from_mut(change),
@@ -286,7 +293,7 @@ pub(crate) fn decode_items(bytes: &[u8]) -> std::io::Result<Items> {
     }
     let mut routes = routes.into_iter();
     let all = items.into_iter().map(|(number, item)| (number, item, routes.next().unwrap_or_default()));
-    Ok(Items { all: all.collect(), knows_hub })
+    Ok(Items { all: all.collect(), knows_hub, era })
 }
 
 impl Item {
@@ -375,7 +382,7 @@ mod tests {
     #[test]
     fn the_database_of_a_change_follows_the_items() {
         let change = Item::Changed(Change { key: b"k".into(), by: 5, db: Some(2) });
-        let bytes = encode_items(&[(7, Parcel::new(change))]);
+        let bytes = encode_items(&[(7, Parcel::new(change))], 0);
         assert_eq!(bytes, [1, 7, 9, 1, b'k', 5, 1, 1, 2, 2, 0x18, 1]);
         let items = decode_items(&bytes).unwrap().all;
         assert!(matches!(&items[..], [(7, Item::Changed(change), _)] if change.db == Some(2)));
@@ -386,7 +393,8 @@ mod tests {
         let relayed = Relayed { node: 1, process: 2, number: 3, client: 4, steps: Vec::new() };
         let items = [Item::Release(5, Vec::new()), Item::Replaced, Item::Relayed(Box::new(relayed))];
         let route = |(item, made_ms)| Parcel::routed(item, Route { made_ms, ..Route::default() });
-        let bytes = encode_items(&Vec::from_iter((7..).zip(items.into_iter().zip([60, 0, 61]).map(route))));
+        let bytes =
+            encode_items(&Vec::from_iter((7..).zip(items.into_iter().zip([60, 0, 61]).map(route))), 0);
         let (positional, fields) = bytes.split_at(15);
         assert_eq!(positional, [3, 7, 8, 5, 0, 8, 11, 9, 15, 1, 2, 3, 4, 0, 0]);
         assert_eq!(fields, [12, 0x12, 2, 0x18, 60, 0x12, 0, 0x12, 2, 0x18, 61, 0x18, 1]);

@@ -80,6 +80,7 @@ impl State {
     /// Delivers a notice or a relayed release, unless it has been here before.
     pub(super) fn deliver_once(&self, item: &Item, route: &Route) {
         match (item, route.origin) {
+            (Item::Notice(_), _) if self.audience.eras.is_past(route) => {}
             (Item::Notice(notice), None) => self.deliver_notice(notice),
             (Item::Notice(notice), Some(origin)) => {
                 self.if_new(origin, route, || self.deliver_notice(notice))
@@ -115,7 +116,13 @@ impl State {
             // A release may outlive the process that has made it.
             let hold = steps.iter().find_map(|step| step.holds.first().copied());
             let generation = self.outbox_of(origin.node).map_or(0, |outbox| outbox.generation_of(hold));
-            self.deliver_steps(Publisher { node: origin.node, client, generation }, steps);
+            let publisher = Publisher { node: origin.node, client, generation };
+            if !self.audience.eras.is_past(route) {
+                return self.deliver_steps(publisher, steps);
+            }
+            // Its notices may be of a later era, and wait here.
+            let silenced = |step: &ReleasedRequest| ReleasedRequest { messages: Vec::new(), ..step.clone() };
+            self.deliver_steps(publisher, &Vec::from_iter(steps.iter().map(silenced)));
         });
     }
 

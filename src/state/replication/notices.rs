@@ -55,6 +55,7 @@ pub(crate) struct Draft {
     pub(crate) targets: Targets,
     /// See [`Targets::addresses`].
     knows_processes: bool,
+    era: u64,
 }
 
 /// What an entry has for subscribers, while it may not have arrived.
@@ -73,14 +74,17 @@ enum Cargo {
     Dispatches { all: Vec<Dispatch>, is_recorded: bool },
 }
 
-/// Follows a [`Recorded`] whose notice is empty, and stands for these dispatches of the hub.
+/// Follows a [`Recorded`]. If the notice is empty, it stands for these dispatches of the hub.
 #[derive(prost::Message)]
-struct RecordedDispatches {
+struct RecordedFields {
     #[prost(bytes = "vec", tag = "1")]
     items: Vec<u8>,
     /// The nodes of each item.
     #[prost(message, repeated, tag = "2")]
     addresses: Vec<Addresses>,
+    /// The era of any other notice.
+    #[prost(uint64, tag = "3")]
+    era: u64,
 }
 
 /// The effect that tells a replica of notices. It is ignored when the log is loaded.
@@ -153,7 +157,9 @@ impl Notices {
         match &kept.cargo {
             Cargo::Notice(parcel, addresses) => {
                 let nodes = addresses.iter().collect();
-                effect::write_notices(effects, &Recorded { arrived, notice: Some((&parcel.item, nodes)) });
+                let recorded = Recorded { arrived, notice: Some((&parcel.item, nodes)) };
+                let fields = RecordedFields { era: parcel.route.era, ..RecordedFields::default() };
+                effect::write_notices(effects, &(recorded, Numbered(fields)));
             }
             Cargo::Dispatches { all, .. } => self.write_dispatches(effects, arrived, kept.entry, all.iter()),
         }
@@ -168,9 +174,10 @@ impl Notices {
     ) {
         // A replica of 0.4.0 takes nothing but a notice, which it will send to no node.
         let empty = Item::Notice(Notice { entry: Some((0, entry)), ..Notice::default() });
-        let dispatches = RecordedDispatches {
-            items: encode_items(&Vec::from_iter(all.clone().map(|one| (0, Arc::clone(&one.parcel))))),
+        let dispatches = RecordedFields {
+            items: encode_items(&Vec::from_iter(all.clone().map(|one| (0, Arc::clone(&one.parcel)))), 0),
             addresses: all.map(|one| one.addresses(self.me)).collect(),
+            era: 0,
         };
         let recorded = Recorded { arrived, notice: Some((empty, Vec::new())) };
         effect::write_notices(effects, &(recorded, Numbered(dispatches)));
@@ -189,7 +196,8 @@ impl Replication {
     pub(crate) fn draft(&mut self, state: &State) -> &mut Draft {
         self.notices_of(state).draft.get_or_insert_with(|| {
             // A notice that waits holds others up. So all nodes with subscribers need it, or they would get different orders.
-            let mut draft = Draft { knows_processes: state.follows_map(), ..Draft::default() };
+            let mut draft =
+                Draft { knows_processes: state.follows_map(), era: state.era(), ..Draft::default() };
             state.add_listeners(&mut draft.targets);
             draft
         })
@@ -325,17 +333,18 @@ impl Replication {
 
     /// Applies an [effect](Recorded) at a replica; `None` if it cannot be read.
     pub(crate) fn apply_notices(&mut self, state: &State, effect: &[u8]) -> Option<()> {
-        let (Recorded::<Item> { arrived, notice }, Numbered::<RecordedDispatches>(dispatches)) =
+        let (Recorded::<Item> { arrived, notice }, Numbered::<RecordedFields>(fields)) =
             postcard::from_bytes(effect).ok()?;
         let notices = self.notices_of(state);
         notices.kept.drain(..notices.kept.partition_point(|kept| Some(kept.entry) <= arrived));
         let Some((item, nodes)) = notice else { return Some(()) };
         let Item::Notice(Notice { entry: Some((_, entry)), .. }) = item else { return None };
-        let cargo = if dispatches.items.is_empty() {
+        let cargo = if fields.items.is_empty() {
             let addresses = Addresses::from_iter(nodes);
-            Cargo::Notice(Parcel::routed(item, Route::new(Some(addresses.clone()))), addresses)
+            let route = Route { era: fields.era, ..Route::new(Some(addresses.clone())) };
+            Cargo::Notice(Parcel::routed(item, route), addresses)
         } else {
-            let items = decode_items(&dispatches.items).ok()?.all.into_iter().zip(&dispatches.addresses);
+            let items = decode_items(&fields.items).ok()?.all.into_iter().zip(&fields.addresses);
             let all = items
                 .map(|((_, item, route), to)| Dispatch::recorded(state, Parcel::routed(item, route), to));
             Cargo::Dispatches { all: all.collect(), is_recorded: true }
@@ -385,8 +394,8 @@ fn submit(uplink: Option<&Arc<Outbox>>, parcel: Arc<Parcel>, waits: &Waits) -> A
 }
 
 /// Turns a finished notice of the node `me` into a parcel.
-fn seal(Draft { mut notice, targets, knows_processes }: Draft, me: NodeId) -> Arc<Parcel> {
+fn seal(Draft { mut notice, targets, knows_processes, era }: Draft, me: NodeId) -> Arc<Parcel> {
     notice.keys = super::sorted_unique(notice.keys);
     notice.messages.shrink_to_fit();
-    Parcel::routed(Item::Notice(notice), Route::new(targets.addresses(me, knows_processes)))
+    Parcel::routed(Item::Notice(notice), Route { era, ..Route::new(targets.addresses(me, knows_processes)) })
 }
