@@ -4,7 +4,8 @@
 //! it was down. So messages carry a logical clock, their *era*. A node without subscribers begins a new era, its barriers take that to
 //! all members (`broadcast/coverage.rs`), and it drops whatever is of an earlier one.
 
-use super::notice::Route;
+use super::hub;
+use super::notice::{Notice, Route};
 use crate::state::State;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -47,6 +48,14 @@ impl State {
             && self.cluster.has_lease()
             && !self.audience.any(|node| !node.is_current(self));
         if is_told { self.audience.eras.latest() } else { UNKNOWN }
+    }
+
+    /// What takes the place of a `notice` of a past era. Its release may have come long ago, so only the hub holds it, for the barriers.
+    pub(super) fn silenced(&self, notice: &Notice) -> Notice {
+        let is_hub = hub::node(&self.cluster.local_map()) == Some(self.cluster.me());
+        let (entry, publisher, parts) = (notice.entry, notice.publisher, notice.parts.clone());
+        let hold = notice.hold.filter(|_| is_hub && !self.is_of_former_primary(notice));
+        Notice { entry, publisher, hold, parts, ..Notice::default() }
     }
 
     /// Begins an era, unless there are subscribers. No subscription may begin until the next barriers are passed.

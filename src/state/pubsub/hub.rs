@@ -142,7 +142,7 @@ impl State {
     }
 
     /// Whether its partition has a new primary, which may repeat it after its release.
-    fn is_of_former_primary(&self, notice: &Notice) -> bool {
+    pub(super) fn is_of_former_primary(&self, notice: &Notice) -> bool {
         let Some((partition, entry)) = notice.entry else { return false };
         self.cluster.map().partitions.get(usize::from(partition)).is_some_and(|now| entry.epoch < now.epoch)
     }

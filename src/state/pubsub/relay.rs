@@ -80,10 +80,10 @@ impl State {
     /// Delivers a notice or a relayed release, unless it has been here before.
     pub(super) fn deliver_once(&self, item: &Item, route: &Route) {
         match (item, route.origin) {
-            (Item::Notice(_), _) if self.audience.eras.is_past(route) => {}
-            (Item::Notice(notice), None) => self.deliver_notice(notice),
-            (Item::Notice(notice), Some(origin)) => {
-                self.if_new(origin, route, || self.deliver_notice(notice))
+            (Item::Notice(notice), origin) => {
+                let past = self.audience.eras.is_past(route).then(|| self.silenced(notice));
+                let deliver = || self.deliver_notice(past.as_ref().unwrap_or(notice));
+                origin.map_or_else(deliver, |origin| self.if_new(origin, route, deliver));
             }
             (Item::Relayed(relayed), _) => {
                 let origin = Origin { node: relayed.node, process: relayed.process, number: relayed.number };
