@@ -88,6 +88,8 @@ pub enum Key<'a> {
     SearchAlias { db: usize, escaped_name: &'a str },
     /// How to undo what a transaction has done to the indexes of a database: `state/search/undo.rs`.
     SearchUndo(usize),
+    /// Why a database is not kept on one node: `spreading.rs`.
+    Spreading(usize),
 }
 
 /// The keys whose names begin alike, and which can therefore be listed.
@@ -109,6 +111,7 @@ pub enum Family {
     /// Indexes and aliases.
     Search,
     SearchUndo,
+    Spreading,
 }
 
 impl<'a> Key<'a> {
@@ -217,6 +220,7 @@ impl fmt::Display for Key<'_> {
                 write!(f, "{}{password} {secret}", Family::Envelope.prefix())
             }
             Key::SearchUndo(db) => write!(f, "{}{db}", Family::SearchUndo.prefix()),
+            Key::Spreading(db) => write!(f, "{}{db}", Family::Spreading.prefix()),
             Key::SearchIndex { db, escaped_name } => {
                 write!(f, "{}{db} index {escaped_name}", Family::Search.prefix())
             }
@@ -228,7 +232,7 @@ impl fmt::Display for Key<'_> {
 }
 
 impl Family {
-    const ALL: [Family; 15] = [
+    const ALL: [Family; 16] = [
         Family::Capacity,
         Family::Shortage,
         Family::WrittenOff,
@@ -244,6 +248,7 @@ impl Family {
         Family::Envelope,
         Family::Search,
         Family::SearchUndo,
+        Family::Spreading,
     ];
 
     /// Whether the name of `setting` begins like those of this family. The rest may be unknown to this version.
@@ -276,6 +281,7 @@ impl Family {
             Family::Envelope => "envelope ",
             Family::Search => "search ",
             Family::SearchUndo => "undo of search ",
+            Family::Spreading => "spreading of ",
         }
     }
 
@@ -299,6 +305,7 @@ impl Family {
                 Key::Envelope { password, secret }
             }
             Family::SearchUndo => Key::SearchUndo(rest.parse().ok()?),
+            Family::Spreading => Key::Spreading(rest.parse().ok()?),
             Family::Search => {
                 let (db, rest) = rest.split_once(' ')?;
                 let db = db.parse().ok()?;
@@ -351,7 +358,7 @@ mod tests {
     use shoal_base::config::table::Id;
 
     /// One key of each kind, with the name that existing clusters have stored.
-    const STORED: [(Key, &str); 35] = [
+    const STORED: [(Key, &str); 36] = [
         (Key::LeaseBound, "cluster-lease-bound"),
         (Key::ExpelledNodes, "expelled nodes"),
         (Key::Regions, "table of regions"),
@@ -388,6 +395,7 @@ mod tests {
         (Key::SearchIndex { db: 3, escaped_name: "a b@\\xff" }, "search 3 index a b@\\xff"),
         (Key::SearchAlias { db: 3, escaped_name: "" }, "search 3 alias "),
         (Key::SearchUndo(3), "undo of search 3"),
+        (Key::Spreading(3), "spreading of 3"),
     ];
 
     fn directive(name: &str) -> Setting {

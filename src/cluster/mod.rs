@@ -38,6 +38,7 @@ pub mod recovery;
 pub mod regions;
 pub mod returning;
 pub mod search;
+pub mod spreading;
 pub mod stalls;
 pub mod time;
 pub mod unfinished;

@@ -119,7 +119,12 @@ impl Regions {
 
     /// The change of the metadata that stores this table in place of the one that it was made from.
     pub fn change(&self) -> Change {
-        Change::Set(vec![Key::Regions.entry(self.next_value())])
+        Change::Set(vec![self.entry()])
+    }
+
+    /// The same as a part of a change.
+    pub fn entry(&self) -> Entry {
+        Key::Regions.entry(self.next_value())
     }
 
     /// The metadata entry that stores this table, marked with the `task` that proposes it. Without the mark, equal tables from

@@ -7,6 +7,7 @@
 
 mod admin;
 pub(crate) mod catching_up;
+mod databases;
 pub(crate) mod disks;
 pub(crate) mod each;
 pub(crate) mod files;

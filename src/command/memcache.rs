@@ -399,6 +399,7 @@ fn use_item<'s>(
     let is_copy = context.state.cluster.is_on() && !partition.is_led();
     if partition.counts_requests() {
         partition.count_request(context.client.db, key, false);
+        context.state.regions.growth.look();
     }
     if context.state.warm.is_on()
         && let Some(flow) = warm::load(context.client, keys, key, access)

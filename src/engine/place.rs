@@ -22,6 +22,7 @@ mod share;
 mod single;
 mod transaction;
 pub(crate) mod upstream;
+pub(crate) mod used;
 pub(crate) mod watch;
 mod way;
 mod whole;
@@ -249,31 +250,6 @@ pub(crate) fn is_misrouted(state: &State, client: &Client) -> bool {
         .peer()
         .and_then(|peer| peer.regions)
         .is_some_and(|version| version != state.keyspace.regions_version())
-}
-
-/// Counts a request that runs here for the region of its first key. It `is_queued` if it is a part of a transaction.
-#[inline]
-fn count_for_regions(
-    context: &RequestContext,
-    command: &Command,
-    args: Args,
-    held: &Held<'_>,
-    is_queued: bool,
-) {
-    if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
-        let mut first = None;
-        let mut keys = 0;
-        for spec in command.keys {
-            spec.visit(args, &mut |at| {
-                first = first.or(args.get(at));
-                keys += 1;
-            });
-        }
-        let is_atomic = is_queued || runs_script(command) || (keys > 1 && !is_spread(command, args));
-        if let Some(key) = first {
-            partition.count_request(context.client.db, key, is_atomic);
-        }
-    }
 }
 
 /// Records for WAIT which partitions the connection may have written to.

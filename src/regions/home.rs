@@ -1,6 +1,7 @@
-//! Chooses the partition for a new region.
+//! Chooses the partition for a new region, and tells how large a database may be at its home.
 
 use super::all_regions;
+use crate::cluster::capacity::Capacity;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::regions::Region;
 use crate::ordered::{ColdSort, VecMap};
@@ -18,6 +19,10 @@ const MAX_EXTRA_REGIONS: usize = 4;
 const HEADROOM_SHARE: u64 = 8;
 /// Memory use is compared in steps of `1 / FULLNESS_STEPS` of the limit, so that small differences do not decide.
 const FULLNESS_STEPS: u64 = 4;
+/// An automatic database may take `1 / FREE_SHARE` of the free memory of its nodes, so that it is spread before they are full.
+const FREE_SHARE: u64 = 4;
+/// It may always take `1 / SLIGHT_SHARE` of their limit. Nodes differ by that much anyway.
+const SLIGHT_SHARE: u64 = 256;
 
 /// Chooses the home for the region with `prefix` in database `db`, whose keys take `bytes`.
 ///
@@ -30,7 +35,8 @@ pub(super) async fn choose(
     preferred: Option<NodeId>,
 ) -> Result<Option<u8>, String> {
     let state = &*net.worker().state;
-    let spaces = spaces(net, db).await;
+    let members = Vec::from_iter(state.cluster.map().members.keys().copied());
+    let spaces = spaces(net, db, &members).await;
     let map = state.cluster.map();
     let homes: Vec<u8> = all_regions(state, &map).iter().map(Region::home).collect();
     let regions_at = |node| homes.iter().filter(|home| map.primary(**home) == Some(node)).count();
@@ -80,14 +86,29 @@ pub(super) async fn choose(
     ))
 }
 
-/// The memory limit and use for database `db` at each running node that answers.
-async fn spaces(net: &Net, db: usize) -> VecMap<NodeId, Space> {
+/// The size beyond which database `db` is not kept at its home automatically; `None` if no node of that answers.
+pub(super) async fn max_database_bytes(net: &Net, db: usize) -> Option<u64> {
+    let state = &*net.worker().state;
+    let (map, most) = (state.cluster.map(), state.region_max_bytes(db));
+    let holders = &map.partitions.get(usize::from(Region::whole(db).home()))?.in_sync;
+    if state.caches.quota(db) == 0 && !Capacity::is_any_limited(&map, holders.iter().copied()) {
+        return Some(most);
+    }
+    let room = |Space { limit, used, .. }: &Space| match limit {
+        0 => most,
+        _ => (limit.saturating_sub(*used) / FREE_SHARE).max(limit / SLIGHT_SHARE).min(most),
+    };
+    spaces(net, db, holders).await.values().map(room).min()
+}
+
+/// The memory limit and use for database `db` at each of these `nodes` that runs and answers.
+async fn spaces(net: &Net, db: usize, nodes: &[NodeId]) -> VecMap<NodeId, Space> {
     let space = |node| async move {
         let Answer::Space(space) = ask(net, node, Ask::Space(db)).await else { return None };
         Some((node, space))
     };
     let map = net.worker().state.cluster.map();
-    join_all(map.members.keys().copied().filter(|node| map.is_up(*node)).map(space))
+    join_all(nodes.iter().copied().filter(|node| map.is_up(*node)).map(space))
         .await
         .into_iter()
         .flatten()

@@ -1,5 +1,5 @@
 //! Regions: prefixes whose keys lie in one partition (`cluster/regions.rs`). This folder carries out the orders of
-//! administrators, has the keys moved (`moving.rs`), and makes and dissolves regions by itself (`automatic.rs`).
+//! administrators, has the keys moved (`moving.rs`), and makes and dissolves regions by itself (`automatic.rs`, `watch.rs`).
 //!
 //! Any node may change the table. Sockets and timers are behind [`Net`].
 
@@ -8,9 +8,12 @@ mod flushes;
 mod home;
 mod moving;
 pub(crate) mod turn;
+mod watch;
 
+use crate::cluster::key::Entry;
 use crate::cluster::metadata::{Change, Metadata, Outcome};
 use crate::cluster::regions::{MAX_REGIONS, Region, Regions};
+use crate::cluster::spreading::Spreading;
 use crate::engine::place::forwarded::by_primary;
 use crate::state::State;
 use crate::state::cluster::AdminProposal;
@@ -34,10 +37,12 @@ const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts the background tasks for regions, and carries out orders. Never returns.
 pub(crate) async fn keep(net: Net) {
     net.spawn(Box::pin(moving::run(Rc::clone(&net))));
-    net.spawn(Box::pin(automatic::watch(Rc::clone(&net))));
+    net.spawn(Box::pin(watch::run(Rc::clone(&net))));
+    // Trials take turns, so that a database is tried before its prefixes.
+    let trials = Rc::new(tokio::sync::Mutex::new(()));
     loop {
         for order in net.worker().state.regions.orders.receive().await {
-            let task_net = Rc::clone(&net);
+            let (task_net, trials) = (Rc::clone(&net), Rc::clone(&trials));
             net.spawn(Box::pin(async move {
                 match order {
                     RegionRequest::Add(db, prefix, done) => done(add(&task_net, db, &prefix).await),
@@ -47,7 +52,10 @@ pub(crate) async fn keep(net: Net) {
                     RegionRequest::Count(db, prefix, done) => {
                         done(Ok(automatic::count_requests(&task_net, db, &prefix).await))
                     }
-                    RegionRequest::Try(db, prefix) => automatic::try_out(&task_net, db, &prefix).await,
+                    RegionRequest::Try(db, prefix) => {
+                        let _turn = trials.lock().await;
+                        automatic::try_out(&task_net, db, &prefix).await;
+                    }
                 }
             }));
         }
@@ -58,6 +66,9 @@ pub(crate) async fn keep(net: Net) {
 pub(crate) async fn add(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let home = home_for(net, db, prefix).await?;
     edit(net, |table| enter(table, db, prefix, home)).await?;
+    if !prefix.is_empty() {
+        spread_automatic(net, db, "it has got a region by hand").await?;
+    }
     await_keys(net, db, prefix, false).await
 }
 
@@ -100,18 +111,53 @@ fn enter(table: &mut Regions, db: usize, prefix: &[u8], home: u8) -> Result<(), 
 pub(crate) async fn remove(net: &Net, db: usize, prefix: &[u8]) -> Result<(), String> {
     let state = &*net.worker().state;
     may_move(state, db)?;
-    edit(net, |table| match table.get_mut(db, prefix) {
+    let record = Spreading { why: "CLUSTER REGION DEL has dissolved its region".into(), busy_rate: 0 };
+    let is_whole = prefix.is_empty();
+    edit_with(net, is_whole.then(|| record.setting(db)), |table| match table.get_mut(db, prefix) {
         Some(region) => {
             region.is_ending = true;
             Ok(())
         }
-        None if prefix.is_empty() && state.keyspace.sharding().home(db).is_some() => {
+        None if is_whole && state.keyspace.sharding().home(db).is_some() => {
             Err(format!("database {db} is unsharded by `sharded` or by its cache: change that setting"))
         }
         None => Err("there is no such region: see CLUSTER REGION LIST".into()),
     })
     .await?;
     await_keys(net, db, prefix, true).await
+}
+
+/// Has an automatic region dissolved, and records the reason if it is a whole database.
+async fn dissolve_automatic(net: &Net, db: usize, prefix: &[u8], record: Spreading) -> Result<(), String> {
+    let why = record.why.clone();
+    let end = |table: &mut Regions| {
+        let region = table.get_mut(db, prefix).filter(|region| region.is_automatic);
+        region.map(|region| region.is_ending = true).ok_or_else(|| "another order has come first".into())
+    };
+    edit_with(net, prefix.is_empty().then(|| record.setting(db)), end).await?;
+    tracing::info!("{} is being dissolved: {why}", describe(net, db, prefix));
+    Ok(())
+}
+
+/// Waits until database `db` is spread for this reason, if the cluster has gathered it by itself.
+async fn spread_automatic(net: &Net, db: usize, why: &str) -> Result<(), String> {
+    let table = Regions::of(&net.worker().state.cluster.map());
+    let Some(whole) = table.get(db, b"").filter(|whole| whole.is_automatic) else { return Ok(()) };
+    may_move(&net.worker().state, db)?;
+    if !whole.is_ending {
+        dissolve_automatic(net, db, b"", Spreading { why: why.into(), busy_rate: 0 }).await?;
+    }
+    await_keys(net, db, b"", true).await
+}
+
+/// Spreads a database that is about to be swapped with a spread one, whose keys would otherwise all have to fit its home.
+pub(crate) async fn prepare_swap(net: &Net, one: usize, other: usize) {
+    for (db, other) in [(one, other), (other, one)] {
+        if net.worker().state.keyspace.sharding().home(other).is_none() && db != other {
+            // After a failure, the keys are exchanged one by one.
+            let _ = spread_automatic(net, db, "SWAPDB has exchanged it with a spread one").await;
+        }
+    }
 }
 
 /// Describes all regions, by database and prefix.
@@ -160,13 +206,25 @@ fn may_move(state: &State, db: usize) -> Result<(), String> {
 }
 
 /// Has all members agree on a `change` of the table.
-async fn edit(net: &Net, mut change: impl FnMut(&mut Regions) -> Result<(), String>) -> Result<(), String> {
+async fn edit(net: &Net, change: impl FnMut(&mut Regions) -> Result<(), String>) -> Result<(), String> {
+    edit_with(net, None, change).await
+}
+
+/// [`edit`], together with another `setting`.
+async fn edit_with(
+    net: &Net,
+    setting: Option<Entry>,
+    mut change: impl FnMut(&mut Regions) -> Result<(), String>,
+) -> Result<(), String> {
     let cluster = &net.worker().state.cluster;
     loop {
         let map = cluster.map();
         let mut table = Regions::of(&map);
         change(&mut table)?;
-        if table == Regions::of(&map) || propose(net, &table).await? {
+        let is_new = |(name, value): &Entry| map.settings.get(name).unwrap_or(&None) != value;
+        let changed = (table != Regions::of(&map)).then(|| table.entry());
+        let settings = Vec::from_iter(changed.into_iter().chain(setting.clone().filter(is_new)));
+        if settings.is_empty() || propose_change(net, Change::Set(settings)).await? {
             return Ok(());
         }
         within(net, RETRY_DELAY, cluster.newer(map.version)).await;

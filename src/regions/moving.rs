@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The width of the first step of a region, in partitions.
 const FIRST_WIDTH: u16 = 4;
+/// The least width for a database that grows faster than it is spread.
+const HURRIED_WIDTH: u16 = 32;
 /// The target cost of a step. Scanning one key costs 1.
 const STEP_WORK: u64 = 50_000;
 /// The cost of moving one key, apart from its size.
@@ -73,12 +75,17 @@ pub(super) async fn run(net: Net) {
             continue;
         };
         filed = Some(step.after.version);
-        width = next_width(region, width, refiled);
+        // Short pauses matter less than a full node.
+        let estimate = refiled.bytes * PARTITIONS as u64 / u64::from(width);
+        let is_hurried =
+            region.is_automatic && region.is_ending && estimate > 2 * state.region_max_bytes(region.db);
+        width = next_width(region, width, refiled).max(if is_hurried { HURRIED_WIDTH } else { 1 });
         match step.after.get(region.db, &region.prefix) {
             None => tracing::info!("{} is dissolved", describe(&net, region.db, &region.prefix)),
             Some(now) if !now.is_moving() => {
                 tracing::info!("{} has all its keys", describe(&net, now.db, &now.prefix))
             }
+            Some(_) if is_hurried => {}
             // Each step blocks the home, so let it serve clients for as long as this step took.
             Some(_) => net.sleep(Duration::from_nanos(state.cluster.now_ns() - began_ns)).await,
         }

@@ -23,8 +23,14 @@ const FLUSHED: &[u8; 24] = b">2\r\n$10\r\ninvalidate\r\n_\r\n";
 impl PendingRequest<'_> {
     /// Runs a distributed request and returns its reply.
     pub(crate) async fn distribute(&mut self, mut distributed: Distributed) -> Vec<u8> {
-        for (_, args) in &distributed.requests {
+        for (row, args) in &distributed.requests {
             self.learn_script(args.as_args()).await;
+            if row.is(Fact::Swaps)
+                && let [(_, one), (_, other)] =
+                    *row.command.named_databases(args.as_args(), self.worker.state.keyspace.databases())
+            {
+                Box::pin(crate::regions::prepare_swap(&network::of(self.worker), one, other)).await;
+            }
         }
         let mut reply = match (distributed.kind, distributed.requests.first()) {
             (RequestKind::Single, Some((row, args)))

@@ -158,6 +158,9 @@ fn ask_all(
             asked.push(sent);
         }
     }
+    if nodes.len() > 1 {
+        worker.state.count_batch(client.db, requests.len());
+    }
     (asked, numbers)
 }
 

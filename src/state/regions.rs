@@ -1,11 +1,12 @@
-//! The orders for the task that manages regions (`regions/`), and counts of the prefixes that distributed transactions use.
+//! The orders for the task that manages regions (`regions/`), and counts of the requests that span partitions.
 //!
-//! A job queue names the same few keys in most of its transactions, beside those of one job. A cache names other keys each
-//! time. So a prefix is a *candidate* for a region once it has had many transactions, and most of their keys recur.
+//! A database is a *candidate* for a region once it has had many of them. So is a prefix, if most keys of its transactions recur:
+//! a job queue names the same few in most of them, beside those of one job, and a cache names others each time.
 
 pub(crate) mod flushes;
 
 use super::State;
+use super::sync::event_count::EventCount;
 use super::sync::mailbox::Mailbox;
 use super::sync::worker::PerWorker;
 use super::transaction::regions::Usage;
@@ -16,9 +17,10 @@ use flushes::Flushes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Transactions at one node that make a prefix a candidate.
-const MIN_TRANSACTIONS: u64 = 500;
+/// Transactions at one node that make a prefix a candidate. For a database, batches count too.
+pub(crate) const MIN_TRANSACTIONS: u64 = 500;
 /// A worker adds so many transactions to the tallies at once, as all workers share those.
 const BATCH: usize = 64;
 /// The interval at which the counts of a prefix are halved.
@@ -76,6 +78,7 @@ pub(crate) struct Listed {
 pub(crate) struct RegionState {
     pub(crate) orders: Mailbox<RegionRequest>,
     pub(crate) flushes: Flushes,
+    pub(crate) growth: Growth,
     /// The tasks of this process that have the turn for a change of databases, or ask for it (`regions/turn.rs`).
     pub(crate) tasks: Mutex<Vec<u64>>,
     /// A client's id, and the settings that release the turn. Its running command proposes them together with its directives.
@@ -87,15 +90,41 @@ pub(crate) struct RegionState {
     untallied: PerWorker<Mutex<Vec<Untallied>>>,
 }
 
-/// A transaction that has yet to be added to the tally of its prefix.
+/// Has the regions checked as soon as this node's memory has grown by what they may still take.
+#[derive(Default)]
+pub(crate) struct Growth {
+    /// 0 while there is none.
+    ceiling: AtomicUsize,
+    pub(crate) alarms: EventCount,
+}
+
+impl Growth {
+    pub(crate) fn set_ceiling(&self, bytes: usize) {
+        self.ceiling.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Call this for each request in a region.
+    pub(crate) fn look(&self) {
+        let ceiling = self.ceiling.load(Ordering::Relaxed);
+        if ceiling != 0 && crate::memory::counted() > ceiling {
+            self.set_ceiling(0);
+            self.alarms.increase();
+        }
+    }
+}
+
+/// A transaction or batch that has yet to be added to the tallies of its database and its prefix.
 struct Untallied {
     db: usize,
+    /// Empty if it has none.
     prefix: SmallVec<u8, 48>,
     hashes: SmallVec<u32, 16>,
+    commands: u64,
+    is_batch: bool,
     at_ns: u64,
 }
 
-/// The distributed transactions of one prefix.
+/// The distributed transactions of one prefix, or all that spans partitions in one database.
 struct Tally {
     transactions: u64,
     /// The number of keys that the transactions have named.
@@ -112,9 +141,14 @@ struct Tally {
     backoff_until_ns: u64,
 }
 
-/// How many keys the transactions of a prefix have named in all, and how many of these were not among the recent ones.
+/// What a tally has counted in all.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
+    /// Transactions that need their keys together, pipelines and commands that work key by key, and the commands of both.
+    pub(crate) transactions: u64,
+    pub(crate) batches: u64,
+    pub(crate) commands: u64,
+    /// For a prefix: the keys that were named, and those of them that were not among the recent ones.
     pub(crate) keys: u64,
     pub(crate) fresh: u64,
 }
@@ -202,10 +236,21 @@ impl RegionState {
         self.rescanned_ns.lock().get(&db).is_some_and(|at_ns| now_ns < at_ns + SCAN_PAUSE_NS)
     }
 
-    /// Counts a distributed transaction whose keys have this `prefix` and these `hashes`.
-    pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], now_ns: u64) {
+    /// Counts a distributed transaction of so many `commands`, whose keys have this `prefix` and these `hashes`.
+    pub(crate) fn count(&self, db: usize, prefix: &[u8], hashes: &[u32], commands: u64, at_ns: u64) {
+        self.add(Untallied {
+            db,
+            prefix: prefix.into(),
+            hashes: hashes.into(),
+            commands,
+            is_batch: false,
+            at_ns,
+        });
+    }
+
+    fn add(&self, untallied: Untallied) {
         let mut batch = self.untallied.own().lock();
-        batch.push(Untallied { db, prefix: prefix.into(), hashes: hashes.into(), at_ns: now_ns });
+        batch.push(untallied);
         if batch.len() >= BATCH {
             self.tally_batch(&mut batch);
         }
@@ -223,14 +268,17 @@ impl RegionState {
             return;
         }
         let mut tallies = self.tallies.lock();
-        for transaction in batch.drain(..) {
-            self.tally(&mut tallies, transaction);
+        for untallied in batch.drain(..) {
+            self.tally(&mut tallies, b"", &untallied);
+            if !untallied.prefix.is_empty() {
+                self.tally(&mut tallies, &untallied.prefix, &untallied);
+            }
         }
     }
 
-    fn tally(&self, tallies: &mut HashMap<Box<[u8]>, Tally>, transaction: Untallied) {
-        let Untallied { db, prefix, hashes, at_ns: now_ns } = transaction;
-        let name = name(db, &prefix);
+    fn tally(&self, tallies: &mut HashMap<Box<[u8]>, Tally>, prefix: &[u8], untallied: &Untallied) {
+        let Untallied { db, commands, is_batch, at_ns: now_ns, .. } = *untallied;
+        let name = name(db, prefix);
         if !tallies.contains_key(&*name) {
             if tallies.len() >= MAX_TALLIES {
                 tallies.retain(|_, tally| {
@@ -242,9 +290,11 @@ impl RegionState {
             tallies.insert(name[..].into(), Tally::new(now_ns));
         }
         let tally = tallies.get_mut(&*name).expect("it is there");
-        tally.count(&hashes, now_ns);
+        tally.count(if prefix.is_empty() { &[] } else { &untallied.hashes }, now_ns);
+        tally.totals.commands += commands;
+        *if is_batch { &mut tally.totals.batches } else { &mut tally.totals.transactions } += 1;
         if tally.transactions >= MIN_TRANSACTIONS
-            && 2 * tally.recurring > tally.keys
+            && (prefix.is_empty() || 2 * tally.recurring > tally.keys)
             && now_ns >= tally.backoff_until_ns
         {
             tally.backoff_until_ns = now_ns + (FIRST_BACKOFF_NS << tally.trials.min(MAX_DOUBLINGS));
@@ -252,7 +302,7 @@ impl RegionState {
             tally.keys = 0;
             tally.recurring = 0;
             tally.trials += 1;
-            self.orders.send(RegionRequest::Try(db, prefix.into_vec()));
+            self.orders.send(RegionRequest::Try(db, prefix.to_vec()));
         }
     }
 
@@ -274,6 +324,21 @@ impl State {
     /// Whether the cluster may have automatic regions. Clients that are redirected know only of slots.
     pub(crate) fn makes_regions(&self) -> bool {
         self.config.flag(id::REGION_AUTO) && self.config.choice(id::REDIRECT) != "moved"
+    }
+
+    /// Counts a pipeline, or a command that works key by key, whose keys lie in several partitions of database `db`.
+    pub(crate) fn count_batch(&self, db: usize, commands: usize) {
+        if self.makes_regions() {
+            let (prefix, hashes, at_ns) = (SmallVec::new(), SmallVec::new(), self.cluster.now_ns());
+            self.regions.add(Untallied {
+                db,
+                prefix,
+                hashes,
+                commands: commands as u64,
+                is_batch: true,
+                at_ns,
+            });
+        }
     }
 
     /// The size beyond which an automatic region of database `db` is dissolved, in bytes.
@@ -298,10 +363,15 @@ mod tests {
     /// How often `transactions`, one in each millisecond, make their prefix a candidate.
     fn trials(transactions: impl Iterator<Item = Vec<u32>>) -> usize {
         let regions = RegionState::default();
-        (0..).zip(transactions).for_each(|(ms, hashes)| regions.count(0, b"app:", &hashes, ms * 1_000_000));
+        (0..)
+            .zip(transactions)
+            .for_each(|(ms, hashes)| regions.count(0, b"app:", &hashes, 1, ms * 1_000_000));
         regions.update_tallies();
         match std::pin::pin!(regions.orders.receive()).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(orders) => orders.len(),
+            Poll::Ready(orders) => orders
+                .iter()
+                .filter(|order| matches!(order, RegionRequest::Try(_, prefix) if !prefix.is_empty()))
+                .count(),
             Poll::Pending => 0,
         }
     }
@@ -329,7 +399,7 @@ mod tests {
     #[test]
     fn workers_lock_the_tallies_once_for_a_batch_and_lose_no_count() {
         let regions = RegionState::new(2);
-        let count = || regions.count(0, b"app:", &[1, 2], 0);
+        let count = || regions.count(0, b"app:", &[1, 2], 1, 0);
         run_beside(regions.tallies.lock(), 1, || (1..BATCH).for_each(|_| count()));
         (0..BATCH).for_each(|_| count());
         assert!(regions.untallied.own().lock().is_empty());

@@ -297,6 +297,16 @@ impl Stats {
         self.workers().map(|worker| worker.processed()).sum()
     }
 
+    /// For how long its workers have had something to do until `now`, in ns. A worker that is never idle ends no cycle.
+    pub(crate) fn busy_ns(&self, now: Instant) -> u64 {
+        let busy_ns = |rounds: &Rounds| {
+            let began = rounds.began.lock();
+            rounds.nanos.get()
+                + began.map_or(0, |(at, _)| now.saturating_duration_since(at).as_nanos() as u64)
+        };
+        self.workers().map(|worker| busy_ns(&worker.rounds)).sum()
+    }
+
     /// A number that grows while the node has clients, also if they are those of other nodes or gateways.
     pub(crate) fn activity(&self) -> u64 {
         self.commands_processed() + self.sum(|worker| &worker.reported)

@@ -18,7 +18,6 @@ mod refile;
 mod steps;
 mod submit;
 mod time;
-mod used;
 
 pub(super) use commit::{CommitError, Committed};
 pub(super) use memory::Memory;
@@ -26,12 +25,12 @@ pub(super) use mirror::runs_on_copy;
 pub(super) use postponed::Postponed;
 pub(crate) use refile::{Failure, Refiled, refile};
 pub(super) use submit::{Pending, Reply, Request};
-pub(super) use used::UsedKeys;
 
 use super::Net;
 use super::messages::Messages;
 use crate::cluster::metadata::NodeId;
 use crate::engine::place::rounds::Changes;
+use crate::engine::place::used::UsedKeys;
 use crate::ordered::VecMap;
 use crate::process::thread_cpu_ns;
 use crate::script::stateful::Loans;

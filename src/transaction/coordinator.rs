@@ -9,9 +9,7 @@ mod way;
 
 pub(crate) use combined::Combined;
 
-use super::attempt::{
-    Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, UsedKeys, Way,
-};
+use super::attempt::{Abort, Attempt, Committed, Memory, Origin, Pending, Postponed, Reply, Request, Way};
 use super::foresight::Foresight;
 use super::plan::Plan;
 use super::replies::HeldReplies;
@@ -25,6 +23,7 @@ use crate::engine::keys::Routed;
 use crate::engine::place::distributed::{Distributed, RequestKind, concerns_connection, runs_script};
 use crate::engine::place::pops;
 use crate::engine::place::rounds;
+use crate::engine::place::used::UsedKeys;
 use crate::engine::record::report::{self, Detail, Report};
 use crate::engine::record::{self, Cost};
 use crate::engine::run::{self, script_run};
@@ -364,7 +363,9 @@ impl<'a> Coordinator<'a> {
         let state = attempt.state();
         let stats = attempt.net().worker().stats();
         // Batches of unrelated keys are no reason to gather their prefix at one node.
-        if !request.is_bulk() {
+        if request.is_bulk() || attempt.is_combined() {
+            state.count_batch(self.client.db, request.requests.len());
+        } else {
             attempt.used.report(state);
         }
         if self.is_counted {

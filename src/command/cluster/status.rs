@@ -79,6 +79,7 @@ pub fn status(cx: &mut Cx, _: Args) -> Result<(), CmdError> {
         super::memory::describe(map, &mut warnings, &mut text);
         super::files::describe(cx.state, map, &mut warnings, &mut text);
         placed(map, &mut text);
+        super::databases::describe(cx.state, map, &mut text);
         drained(&health, &mut text);
         gone(cx.state, &health, &mut text);
         text += &super::import::status(cx.state);

@@ -7,13 +7,13 @@ use super::distributed::{Distributed, is_bulk_write, runs_script};
 use super::forwarded::{self, Part, Parts, Target, may_read_twice};
 use super::locked::{self, Passage};
 use super::redirect::moved;
+use super::used::count_for_regions;
 use super::watch::Watch;
 use super::way::{self, Shape, Span, Way};
 use super::whole::{await_whole, changes_at_once, shared, validation_of_whole, whole};
 use super::{
-    copies, count_for_regions, distribute, is_among_reads, is_late, is_misrouted, is_script_for_coordinator,
-    is_spread, is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed,
-    scatter,
+    copies, distribute, is_among_reads, is_late, is_misrouted, is_script_for_coordinator, is_spread,
+    is_staged, leased, messages, must_be_sent_again, note_written, pops, push, push_distributed, scatter,
 };
 use crate::engine::context::{Flow, RequestContext};
 use crate::engine::pubsub::answers_by_messages;
@@ -211,7 +211,7 @@ fn past_locks(context: &mut RequestContext, row: &'static Row, args: Args, held:
             return Some(Flow::Wait(ticket));
         }
         Passage::Run if !leased::may_tear(context, command, args, held) => {
-            count_for_regions(context, command, args, held, false);
+            count_for_regions(context, std::iter::once((command, args)), held, false);
             return None;
         }
         Passage::Wait(ticket) => return Some(Flow::Wait(ticket)),

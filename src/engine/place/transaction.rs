@@ -4,11 +4,12 @@ use super::distributed::{Distributed, concerns_connection, runs_script};
 use super::forwarded::{Form, Part, Target};
 use super::locked::{self, Passage};
 use super::order::{self, Commands, Grouping, When};
+use super::used::count_for_regions;
 use super::watch::{self, Watch};
 use super::way::{self, Needs, Shape, Span, Way};
 use super::{
-    count_for_regions, distribute, is_among_reads, is_script_for_coordinator, is_staged, leased, messages,
-    must_be_sent_again, note_written, push, push_distributed,
+    distribute, is_among_reads, is_script_for_coordinator, is_staged, leased, messages, must_be_sent_again,
+    note_written, push, push_distributed,
 };
 use crate::cluster::link::LARGE_BYTES;
 use crate::engine::client::Multi;
@@ -199,9 +200,7 @@ fn past_locks(context: &mut RequestContext, multi: &mut Multi, held: &Held<'_>) 
             if let Some(flow) = await_blocked(context, multi, held) {
                 return Some(flow);
             }
-            for (row, args) in queued(multi) {
-                count_for_regions(context, row.command, args, held, true);
-            }
+            count_for_regions(context, queued(multi).map(|(row, args)| (row.command, args)), held, true);
             None
         }
         Passage::Wait(ticket) => Some(Flow::Wait(ticket)),

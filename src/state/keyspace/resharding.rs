@@ -190,7 +190,7 @@ impl Locked<'_> {
         let next = Sharding { stamp: even | u64::from(regions.is_some()), version: table.version, regions };
         let mut homes: VecMap<u8, Vec<_>> = VecMap::new();
         for region in table.iter() {
-            homes.entry(region.home()).or_default().push((region.db, &region.prefix[..]));
+            homes.entry(region.home()).or_default().push(region);
         }
         for (number, partition) in &mut self.held {
             partition.be_home_of(homes.get(number).map_or(&[], Vec::as_slice));

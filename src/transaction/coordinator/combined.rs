@@ -6,12 +6,13 @@
 use super::{Coordinator, Done, Outcome, await_upstream};
 use crate::engine::client::Watching;
 use crate::engine::place::distributed::{Distributed, RequestKind, count_strays};
+use crate::engine::place::used::UsedKeys;
 use crate::engine::table::Row;
 use crate::engine::table::command::Spread;
 use crate::engine::table::facts::Fact;
 use crate::process::thread_cpu_ns;
 use crate::state::keyspace::partition::PartitionSet;
-use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, UsedKeys, Way};
+use crate::transaction::attempt::{Abort, Attempt, Budget, Committed, Way};
 use crate::transaction::foresight::Foresight;
 use crate::transaction::plan::Plan;
 use shoal_protocol::resp::OwnedArgs;
@@ -134,8 +135,7 @@ impl Coordinator<'_> {
         combined: &Combined,
         results: Vec<Done>,
     ) -> Vec<Outcome> {
-        // Only keys that one request needs together are a reason for a region.
-        attempt.used = UsedKeys::default();
+        // Only keys that one request needs together are a reason for the region of a prefix.
         attempt.used_by_strays.iter().for_each(|used| used.report(attempt.state()));
         for request in combined.each().filter(|(_, commands)| count_strays(attempt.state(), commands) == 0) {
             report_used(attempt, self.client.db, request);

@@ -1,6 +1,7 @@
 //! Regions: the keys with a prefix move to one partition and back, while clients go on.
 
 mod automatic;
+mod databases;
 mod keyspace;
 
 use crate::commands::keyspace::info;

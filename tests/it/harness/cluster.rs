@@ -146,6 +146,8 @@ pub fn joined_by(start: impl Fn(&[&str]) -> Server, seed: Option<String>, direct
     let cluster_port = free_port().expect("a free port").to_string();
     let mut args = vec!["--cluster-port", &cluster_port];
     args.extend(harness::NO_REBUILD_DELAY);
+    // The databases of tests are small, and most are meant to stay spread.
+    args.extend(["--region-auto", "no"]);
     if let Some(seed) = &seed {
         args.extend(["--join", seed]);
     }

@@ -180,7 +180,7 @@ pub(super) const CLUSTER: Group = Group {
             "region-auto",
             BOOL,
             "yes",
-            "Whether the cluster keeps the keys with a prefix on one node once transactions and scripts keep using them \
+            "Whether the cluster keeps a small database, or the keys with a prefix, on one node once requests keep using them \
              together, as those of job queues do: see CLUSTER REGION.",
         )
         .shared(),

@@ -55,6 +55,8 @@ pub(crate) struct Copies {
     pub(crate) giving_way: AtomicCell<Option<Priority>>,
     /// Whether it has copies that are behind, which give way before any key does.
     pub(crate) has_kept: AtomicBool,
+    /// Whether it has a copy of a database that is being spread, as it may have grown quickly (`regions/watch.rs`).
+    pub(crate) is_spreading: AtomicBool,
     /// Whether partitions move, or are about to.
     pub(crate) are_moving: AtomicBool,
     /// By database, the bytes beyond its quota that a cache may take for the copies of other nodes.
@@ -71,6 +73,7 @@ impl Default for Copies {
             priority: AtomicCell::default(),
             giving_way: AtomicCell::new(None),
             has_kept: AtomicBool::new(false),
+            is_spreading: AtomicBool::new(false),
             are_moving: AtomicBool::new(false),
             allowances: std::array::from_fn(|_| AtomicUsize::new(0)),
             placed_for: AtomicUsize::new(0),
@@ -80,6 +83,11 @@ impl Default for Copies {
 }
 
 impl Copies {
+    /// Whether they are about to take less memory in any scope, without the loss of a key.
+    fn will_shrink(&self) -> bool {
+        self.has_kept.load(Relaxed) || self.is_spreading.load(Relaxed)
+    }
+
     /// See [`Copies::place_for`].
     pub(crate) fn placed_for(&self) -> usize {
         self.placed_for.load(Relaxed)
@@ -98,7 +106,7 @@ pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
     let copies = &state.eviction.copies;
     let limit = scope.limit(state);
     let moving = if copies.are_moving.load(Relaxed) { limit / MOVING_DIVISOR } else { 0 };
-    let kept = if copies.has_kept.load(Relaxed) { limit / EXCESS_DIVISOR } else { 0 };
+    let kept = if copies.will_shrink() { limit / EXCESS_DIVISOR } else { 0 };
     if scope != Scope::Shared {
         return moving.max(kept);
     }
@@ -117,7 +125,7 @@ pub(super) fn grant_excess(state: &State, scope: Scope) -> usize {
 /// Whether writes go on although `scope` has this `excess` and nothing to evict, as copies are about to give way.
 pub(super) fn give_way_to(state: &State, scope: Scope, excess: usize) -> bool {
     let copies = &state.eviction.copies;
-    (copies.has_kept.load(Relaxed) || scope == Scope::Shared && copies.giving_way.load().is_some())
+    (copies.will_shrink() || scope == Scope::Shared && copies.giving_way.load().is_some())
         && excess < scope.limit(state) / EXCESS_DIVISOR
 }
 

@@ -5,6 +5,7 @@
 
 use super::slots::has_hash_tag;
 use super::{Partition, Sharding};
+use crate::cluster::regions::Region;
 use crate::state::replication::effect;
 use crate::state::transaction::regions::{Leaving, Position, Usage};
 use crate::store::db::Db;
@@ -36,10 +37,12 @@ struct Counter {
     prefix: Box<[u8]>,
     /// True while the prefix is on trial, false if it is a region.
     is_trial: bool,
+    is_automatic: bool,
     requests: Cell<Requests>,
 }
 
 /// Numbers of requests: all, and those of them that would be distributed transactions, or parts of such, without a region.
+/// In a [gathered](Partition::has_gathered) database, the latter are only those that no prefix would keep together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     pub(crate) all: u64,
@@ -123,6 +126,11 @@ impl Partition {
         !self.filing.counters.is_empty()
     }
 
+    /// Whether it is the home of all of database `db` by the cluster's own choice.
+    pub(crate) fn has_gathered(&self, db: usize) -> bool {
+        self.filing.counters.iter().any(|it| it.is_automatic && it.db == db && it.prefix.is_empty())
+    }
+
     /// Counts a request whose first key is `key`. For `is_atomic`, see [`Requests`].
     #[cold]
     pub(crate) fn count_request(&self, db: usize, key: &[u8], is_atomic: bool) {
@@ -134,7 +142,7 @@ impl Partition {
 
     /// The requests that were counted for `prefix`.
     pub(crate) fn requests_for(&self, db: usize, prefix: &[u8]) -> Requests {
-        let own = self.filing.counters.iter().find(|it| it.db == db && *it.prefix == *prefix);
+        let own = self.filing.counters.iter().find(|it| !it.is_trial && it.db == db && *it.prefix == *prefix);
         own.map(|counter| counter.requests.get()).unwrap_or_default()
     }
 
@@ -144,6 +152,7 @@ impl Partition {
             db,
             prefix: prefix.into(),
             is_trial: true,
+            is_automatic: false,
             requests: Cell::default(),
         });
     }
@@ -155,20 +164,18 @@ impl Partition {
         ended.map(|counter| counter.requests.get().all).sum()
     }
 
-    /// Counts the requests for these `regions` from now on, by database and prefix, and for no other ones.
-    pub(in crate::state::keyspace) fn be_home_of(&mut self, regions: &[(usize, &[u8])]) {
-        let counters = &mut self.filing.counters;
-        counters.retain(|it| it.is_trial || regions.contains(&(it.db, &it.prefix)));
-        for (db, prefix) in regions.iter().copied() {
-            if !counters.iter().any(|it| !it.is_trial && it.db == db && *it.prefix == *prefix) {
-                counters.push(Counter {
-                    db,
-                    prefix: prefix.into(),
-                    is_trial: false,
-                    requests: Cell::default(),
-                });
-            }
-        }
+    /// Counts the requests for these `regions` from now on, and for no other ones.
+    pub(in crate::state::keyspace) fn be_home_of(&mut self, regions: &[&Region]) {
+        let counters = regions.iter().map(|Region { db, prefix, is_automatic, .. }| Counter {
+            db: *db,
+            prefix: prefix[..].into(),
+            is_trial: false,
+            is_automatic: *is_automatic,
+            requests: Cell::new(self.requests_for(*db, prefix)),
+        });
+        let mut counters = Vec::from_iter(counters);
+        counters.extend(self.filing.counters.extract_if(.., |it| it.is_trial));
+        self.filing.counters = counters;
     }
 
     /// Lets go of the clients that watch or wait for keys that `have_left`: watches fail, and requests start over. Returns the

@@ -1,4 +1,4 @@
-//! Regions that the cluster makes and dissolves by itself.
+//! Regions of prefixes, which the cluster makes and dissolves by itself.
 
 use super::{home_of, regions};
 use crate::commands::keyspace::info;
@@ -8,9 +8,19 @@ use crate::harness::text;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::resp::Client;
 
-const AUTO: &[&str] = &["--region-auto", "yes"];
 const ADD: &str = "local id = redis.call('incr', KEYS[1]) redis.call('hset', ARGV[1] .. id, 'data', ARGV[2]) \
                    redis.call('hget', KEYS[3], 'paused') return redis.call('lpush', KEYS[2], id)";
+
+/// A cluster whose first two databases are too large to stay together.
+fn start(size: usize, directives: &[&str]) -> Cluster {
+    let cluster = Cluster::start_with(
+        size,
+        &[&["--region-auto", "yes", "--region-max-size", "1mb"], directives].concat(),
+    );
+    let fill = ["SETRANGE large 600000 x", "SELECT 1", "SETRANGE large 600000 x"];
+    assert_eq!(pipeline(&mut cluster.nodes[0].connect(), fill), [":600001", "+OK", ":600001"]);
+    cluster
+}
 
 /// Adds `count` jobs to the queue with this `prefix`, as BullMQ does.
 fn add_jobs(client: &mut Client, prefix: &str, count: usize, data: &str) {
@@ -29,7 +39,7 @@ mod long {
 
     #[test]
     fn each_queue_gets_a_region_at_the_node_of_its_clients_until_it_is_too_large() {
-        let cluster = Cluster::start_with(3, &[AUTO, &["--region-max-size", "1mb"]].concat());
+        let cluster = start(3, &[]);
         for (at, prefix) in [(1, "bull:mail:"), (2, "bull:video:")] {
             add_jobs(&mut cluster.nodes[at].connect(), prefix, 600, "x");
             await_region(&cluster, prefix);
@@ -46,7 +56,7 @@ mod long {
 
         add_jobs(&mut client, "bull:mail:", 200, &"x".repeat(10_000));
         cluster.await_that("it is not dissolved", || !regions(&cluster.nodes[0]).contains_key("bull:mail:"));
-        assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1504"]);
+        assert_eq!(pipeline(&mut client, ["LLEN bull:mail:wait", "DBSIZE"]), [":900", ":1505"]);
         assert_eq!(says(&mut client, "CONFIG SET region-auto no"), "+OK");
         cluster.await_that("the other one is not dissolved", || regions(&cluster.nodes[0]).is_empty());
     }
@@ -54,7 +64,7 @@ mod long {
     #[test]
     fn a_region_includes_the_namespace_that_a_script_declares() {
         const CALL: &str = "EVAL \"redis.call('incr', KEYS[1] .. ':id') return redis.call('incr', KEYS[1] .. ':sent')\" 1 jobs";
-        let cluster = Cluster::start_with(3, AUTO);
+        let cluster = start(3, &[]);
         let mut client = cluster.nodes[0].connect();
         pipeline(&mut client, [CALL; 600]);
         await_region(&cluster, "jobs");
@@ -67,7 +77,7 @@ mod long {
 
     #[test]
     fn a_cache_stays_spread_although_transactions_use_its_keys_together() {
-        let cluster = Cluster::start_with(3, AUTO);
+        let cluster = start(3, &[]);
         let mut client = cluster.nodes[0].connect();
         let indexed = |i| {
             ["MULTI".into(), format!("SET indexed:{i} x"), format!("SADD indexed:all {i}"), "EXEC".into()]
@@ -84,7 +94,7 @@ mod long {
 
     #[test]
     fn a_region_that_turns_out_to_be_a_cache_is_dissolved() {
-        let cluster = Cluster::start_with(3, AUTO);
+        let cluster = start(3, &[]);
         let mut client = cluster.nodes[0].connect();
         add_jobs(&mut client, "app:", 600, "x");
         await_region(&cluster, "app:");
@@ -98,7 +108,7 @@ mod long {
     /// A region that comes or goes makes a scan begin again, so a long one might otherwise never end.
     #[test]
     fn regions_wait_for_a_scan_that_has_had_to_begin_again() {
-        let cluster = Cluster::start_with(2, AUTO);
+        let cluster = start(2, &[]);
         let (mut client, mut other) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
         let scan = |client: &mut Client, cursor: &str| {
             text(&client.line(&format!("SCAN {cursor} COUNT 1")).expect("a reply").items()[0])
@@ -122,7 +132,7 @@ mod long {
 
     #[test]
     fn regions_come_and_go_in_a_cluster_that_keeps_its_data() {
-        let cluster = Cluster::start_with(2, &[AUTO, &["--save", "900 1"]].concat());
+        let cluster = start(2, &["--save", "900 1"]);
         let mut client = cluster.nodes[0].connect();
         add_jobs(&mut client, "jobs:", 100, "x");
         assert_eq!(says(&mut client, "SAVE"), "+OK");
