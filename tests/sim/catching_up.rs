@@ -148,7 +148,12 @@ pub fn after_record(w: &mut World, from: usize, at: usize, record: Record, was_w
             let (checksum, keys) = sent.expect("the primary has ended this catch-up");
             let (own_checksum, own_keys) = contents(w, at, head.partition);
             let names = keys.keys().chain(own_keys.keys()).filter(|key| keys.get(*key) != own_keys.get(*key));
-            let names: BTreeSet<_> = names.map(|key| key.escape_ascii().to_string()).collect();
+            let shown = |key: &Vec<u8>| {
+                let [ours, theirs] =
+                    [&own_keys, keys].map(|all| all.get(key).map(|it| it.escape_ascii().to_string()));
+                format!("{} is {ours:?}, and {theirs:?} at the primary", key.escape_ascii())
+            };
+            let names: BTreeSet<_> = names.map(shown).collect();
             assert!(
                 names.is_empty() && *checksum == own_checksum,
                 "n{at} differs after catching up with {head:?}: {names:?}"

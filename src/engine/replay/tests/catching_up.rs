@@ -3,6 +3,7 @@
 use super::attached::{LINES, RARE_LINES, any_of, entries, remove_due};
 use super::large::{CHANGES, Pair, with_number};
 use super::*;
+use crate::state::keyspace::expiry::Expiry;
 use crate::state::replication::catch_up;
 use crate::state::transaction::{KeyLocks, TransactionId};
 use crate::state::unix_ms;
@@ -210,6 +211,38 @@ fn a_comparison_that_overlooks_a_difference_starts_over() {
     pair.primary.keyspace.enter(pair.number).take_answer(2, &query, answer);
     while pair.step().is_some() {}
     pair.assert_equal("compared again");
+}
+
+/// An expiry is not undone, and later entries have been sent since the history got the key's name.
+#[test]
+fn a_key_that_expires_in_a_transaction_that_is_rolled_back_leaves_the_replica() {
+    for role in [Role::Primary, Role::Promoting, Role::Demoting] {
+        let mut pair = Pair::new();
+        pair.run("SET {t}a 1");
+        let mut pair = pair.synced();
+        pair.own(&pair.primary, |own| own.attach(Arc::clone(&pair.stream), 0));
+        let id = TransactionId { node: 3, number: 1 };
+        let mut partition = pair.primary.keyspace.enter(pair.number);
+        partition.ledger_mut().lock(id, 1, KeyLocks::default(), 0);
+        partition.resume(pair.number, id);
+        let mut expiry = Expiry::new(&pair.primary, pair.primary.stats.worker(0), unix_ms());
+        expiry.remove_key(&mut partition, 0, crate::store::hasher::hash(b"{t}a"), b"{t}a");
+        partition.note_states();
+        partition.set_effects_aside();
+        partition.suspend();
+        partition.effect(|out| effect::write_remove(out, 5, b"{t}missing"));
+        partition.tell_copies(pair.number);
+        drop(partition);
+        pair.follow();
+
+        pair.own(&pair.primary, |own| own.detach(2));
+        pair.own(&pair.primary, |own| own.role = role);
+        pair.primary.keyspace.enter(pair.number).roll_back();
+        pair.own(&pair.primary, |own| own.role = Role::Primary);
+        assert_ne!(entries(&pair.replica), entries(&pair.primary));
+        pair.catch_up(false);
+        assert_eq!(entries(&pair.replica), entries(&pair.primary), "{role:?}");
+    }
 }
 
 /// The replica has the entry of the transaction's vote, so both histories reach back beyond the change, and name no key.

@@ -458,9 +458,12 @@ impl Partition {
         let Some(own) = &mut self.replication else { return };
         own.take_changed();
         own.effects().clear();
-        if own.role == Role::Primary && !lacking.is_empty() {
+        // A primary that has lost a stream is promoted again, and keeps its claims meanwhile.
+        if matches!(own.role, Role::Primary | Role::Promoting) && !lacking.is_empty() {
             self.note_states_of(&lacking);
             self.tell_copies(uncommitted.number);
+        } else {
+            lacking.iter().for_each(|(db, key)| own.remember(*db, key));
         }
     }
 }
