@@ -6,14 +6,18 @@
 
 use super::{describe, edit_with, home, may_move, measure};
 use crate::cluster::key::Key;
+use crate::cluster::metadata::Metadata;
 use crate::cluster::regions::{Region, Regions};
 use crate::cluster::spreading::Spreading;
 use crate::cluster::unfinished::Unfinished;
+use crate::config::id;
 use crate::state::State;
+use crate::state::cluster::announced;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::regions::{MIN_TRANSACTIONS, Totals};
+use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
-use crate::transaction::{Net, ask, ask_any_member};
+use crate::transaction::{Net, ask};
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -58,6 +62,8 @@ struct Trial {
     after: Totals,
     /// How many nodes may have as much load as this one.
     nodes: u64,
+    /// Whether no serving node runs 0.4.0.
+    is_upgraded: bool,
 }
 
 /// Makes a region of a candidate if it passes its trial.
@@ -80,7 +86,7 @@ pub(super) async fn try_out(net: &Net, db: usize, prefix: &[u8]) {
 
 async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Refusal> {
     let state = &*net.worker().state;
-    may_move(state, db)?;
+    may_move(state, db).map_err(|_| Refusal::Lasting("it has been in warm mode"))?;
     check_can_add(state, &Regions::of(&state.cluster.map()), db, prefix)?;
     let home =
         if prefix.is_empty() { try_database(net, db).await? } else { try_prefix(net, db, prefix).await? };
@@ -99,13 +105,19 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Refusal> {
 /// The home of database `db`, if it passes.
 async fn try_database(net: &Net, db: usize) -> Result<u8, Refusal> {
     let state = &*net.worker().state;
+    if are_clients_routed(&state.cluster.map()) {
+        return Err(Refusal::Lasting(super::watch::ROUTED));
+    }
     let most = state.region_max_bytes(db) / 2;
     let size = async || Ok::<_, String>(measure(net, PartitionSet::ALL, db, b"", most).await?.bytes);
     let bytes_before = size().await?;
     if bytes_before > most {
         return Err(Refusal::Lasting("it has more than half of region-max-size"));
     }
-    let Trial { others, before, after, nodes } = run_trial(net, db, b"").await?;
+    let Trial { others, before, after, nodes, is_upgraded } = run_trial(net, db, b"").await?;
+    if !is_upgraded {
+        return Err("a node of 0.4.0 would not spread it in time".into());
+    }
     if after.transactions < MIN_TRANSACTIONS && after.batches < before.batches + MIN_BATCHES {
         return Err("its batches have ended".into());
     }
@@ -130,7 +142,7 @@ async fn try_database(net: &Net, db: usize) -> Result<u8, Refusal> {
 /// The home of `prefix`, if it passes.
 async fn try_prefix(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
     let state = &*net.worker().state;
-    let Trial { others, before, after, nodes } = run_trial(net, db, prefix).await?;
+    let Trial { others, before, after, nodes, .. } = run_trial(net, db, prefix).await?;
     if others > BASE_REQUESTS + nodes * after.keys.saturating_sub(before.keys) {
         return Err("most requests for its keys are no transactions".into());
     }
@@ -147,16 +159,27 @@ async fn try_prefix(net: &Net, db: usize, prefix: &[u8]) -> Result<u8, String> {
 async fn run_trial(net: &Net, db: usize, prefix: &[u8]) -> Result<Trial, String> {
     let state = &*net.worker().state;
     let before = state.regions.totals(db, prefix);
-    let others = if state.cluster.is_gateway() {
-        // It has no partitions to count in.
-        let answer = ask_any_member(net, Ask::Trial(db, prefix.to_vec())).await;
-        let Some(Answer::Measured(usage)) = answer else { return Err(super::UNSERVED.into()) };
-        usage.requests
-    } else {
-        count_requests(net, db, prefix).await
-    };
-    let nodes = state.cluster.serving_nodes().len().max(state.cluster.gateway_count()) as u64;
-    Ok(Trial { others, before, after: state.regions.totals(db, prefix), nodes })
+    // All are asked, as one partition may have most of the requests.
+    let serving = state.cluster.serving_nodes();
+    let answers = join_all(serving.iter().map(|node| ask(net, *node, Ask::Trial(db, prefix.to_vec())))).await;
+    let (mut weighted, mut weights, mut is_upgraded) = (0, 0, true);
+    for answer in answers {
+        let Answer::Measured(Usage { keys: partitions, requests, .. }) = answer else {
+            return Err(super::UNSERVED.into());
+        };
+        weighted += requests * partitions.max(1);
+        weights += partitions.max(1);
+        is_upgraded &= partitions > 0;
+    }
+    let nodes = serving.len().max(state.cluster.gateway_count()) as u64;
+    let after = state.regions.totals(db, prefix);
+    Ok(Trial { others: weighted / weights.max(1), before, after, nodes, is_upgraded })
+}
+
+/// Whether cluster-aware clients are sent to the nodes of their keys' slots. They would lose those routes, and list no keys at all
+/// while they do not know the node of a gathered database.
+pub(super) fn are_clients_routed(map: &Metadata) -> bool {
+    map.serving_nodes().all(|node| announced::told(map, id::CLUSTER_CLIENT_PORT, node).is_some())
 }
 
 /// Whether a SCAN of database `db` is running that a move has already restarted. Further moves wait, or it might never end.
@@ -196,9 +219,9 @@ pub(super) fn absorb_nested(table: &mut Regions, db: usize, prefix: &[u8]) {
     }
 }
 
-/// Runs a trial, and estimates the cluster's requests for keys with `prefix` outside distributed transactions. It counts in
-/// this node's partitions, and extrapolates.
-pub(super) async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
+/// Answers [`Ask::Trial`]: counts the requests for keys with `prefix` outside distributed transactions in this node's partitions, and
+/// extrapolates.
+pub(super) async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> Usage {
     let state = &*net.worker().state;
     let mut requests = 0;
     let enter = async |number| loop {
@@ -214,6 +237,6 @@ pub(super) async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> u64 {
     for number in 0..=u8::MAX {
         requests += enter(number).await.end_trial(db, prefix);
     }
-    let led = (0..=u8::MAX).filter(|number| state.cluster.leads(*number)).count();
-    requests * PARTITIONS as u64 / led.max(1) as u64
+    let led = (0..=u8::MAX).filter(|number| state.cluster.leads(*number)).count().max(1) as u64;
+    Usage { keys: led, bytes: 0, requests: requests * PARTITIONS as u64 / led }
 }

@@ -140,7 +140,7 @@ async fn dissolve_automatic(net: &Net, db: usize, prefix: &[u8], record: Spreadi
 }
 
 /// Waits until database `db` is spread for this reason, if the cluster has gathered it by itself.
-async fn spread_automatic(net: &Net, db: usize, why: &str) -> Result<(), String> {
+pub(crate) async fn spread_automatic(net: &Net, db: usize, why: &str) -> Result<(), String> {
     let table = Regions::of(&net.worker().state.cluster.map());
     let Some(whole) = table.get(db, b"").filter(|whole| whole.is_automatic) else { return Ok(()) };
     may_move(&net.worker().state, db)?;

@@ -1,7 +1,7 @@
 //! Dissolves an automatic region when it is too large, too busy, idle, or used as a cache. The primary of its home decides.
 
-use super::automatic::is_rescanned;
-use super::{dissolve_automatic, home, measure_once};
+use super::automatic::{are_clients_routed, is_rescanned};
+use super::{dissolve_automatic, home, may_move, measure_once};
 use crate::cluster::metadata::Metadata;
 use crate::cluster::regions::{Region, Regions};
 use crate::cluster::spreading::Spreading;
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Minimum time between two checks of this node's regions, unless its memory grows.
+/// The time between two checks of this node's regions, unless its memory grows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks are spaced by this multiple of their duration, up to ten intervals, so that they cost little.
+/// Measurements of their sizes are spaced by this multiple of their duration, up to ten intervals, so that they cost little.
 const REST_FACTOR: u32 = 100;
 /// Growing memory brings a check forward when it has grown by at least one part in this many of a region's limit.
 const GROWTH_DIVISOR: u64 = 8;
@@ -24,8 +24,7 @@ const STRIKES: u32 = 5;
 const BASE_COMMANDS_PER_S: u64 = 1000;
 /// Further single commands that are tolerated for each request that would be distributed without the region.
 const COMMANDS_PER_ATOMIC: u64 = 32;
-/// A busy database stays together if one in this many of its commands is of a transaction that no prefix would keep together. Spread,
-/// these would take several times as long, and leave each node as busy.
+/// A busy database stays together if one in this many of its commands is rigid (`engine/place/used.rs`).
 const COMMANDS_PER_RIGID: u64 = 4;
 /// A region is dissolved after this time without requests.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
@@ -33,6 +32,7 @@ const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
 /// Reasons for spreading a database.
 pub(super) const BUSY: &str = "it would take more than half a core of one node";
 pub(super) const FULL: &str = "its node or a replica would be short of memory";
+pub(super) const ROUTED: &str = "clients at cluster-client-port look for keys by their slots";
 
 /// Counters at one time, or their growth between two.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,8 +94,9 @@ struct Seen {
     rate: u64,
     /// Intervals in a row whose load would be better spread.
     strikes: u32,
-    /// When it last had requests.
+    /// When it last had requests, and when it was found to have these `bytes`.
     used_ns: u64,
+    measured_ns: u64,
     bytes: u64,
     /// How large a whole database may be for the memory of its nodes.
     room: Option<u64>,
@@ -105,7 +106,7 @@ struct Seen {
 pub(super) async fn run(net: Net) {
     let state = &*net.worker().state;
     let mut seen = BTreeMap::<(usize, Vec<u8>), Seen>::new();
-    let (mut due_ns, mut alarms) = (0, 0);
+    let (mut due_ns, mut measured_until_ns, mut alarms) = (0, 0, 0);
     loop {
         let map = state.cluster.map();
         let now_ns = state.cluster.now_ns();
@@ -121,17 +122,24 @@ pub(super) async fn run(net: Net) {
             state.cluster.newer(map.version).await;
             continue;
         }
-        if now_ns >= due_ns || seen.len() < watched.len() || alarms != state.regions.growth.alarms.get() {
-            alarms = state.regions.growth.alarms.get();
+        let has_grown = std::mem::replace(&mut alarms, state.regions.growth.alarms.get()) != alarms;
+        let measures = has_grown || seen.len() < watched.len() || now_ns >= measured_until_ns.max(due_ns);
+        if measures || now_ns >= due_ns {
             let (used, mut allowed) = (crate::memory::counted(), u64::MAX);
             for region in watched {
                 let seen = seen.entry((region.db, region.prefix.clone())).or_default();
+                seen.note(Load::of(state, region), region.prefix.is_empty(), state.cluster.now_ns());
+                if measures {
+                    measure(&net, region, seen, has_grown).await;
+                }
                 allowed = allowed.min(check(&net, region, seen).await);
             }
-            state.regions.growth.set_ceiling(used.saturating_add(allowed as usize));
-            let took = Duration::from_nanos(state.cluster.now_ns() - now_ns);
-            due_ns =
-                now_ns + (took * REST_FACTOR).clamp(CHECK_INTERVAL, 10 * CHECK_INTERVAL).as_nanos() as u64;
+            if measures {
+                state.regions.growth.set_ceiling(used.saturating_add(allowed as usize));
+                let took = Duration::from_nanos(state.cluster.now_ns() - now_ns);
+                measured_until_ns = now_ns + (took * REST_FACTOR).min(10 * CHECK_INTERVAL).as_nanos() as u64;
+            }
+            due_ns = now_ns + CHECK_INTERVAL.as_nanos() as u64;
         }
         let news = async {
             tokio::select! {
@@ -140,7 +148,7 @@ pub(super) async fn run(net: Net) {
                 () = state.regions.growth.alarms.wait_for(|now| now != alarms) => {}
             }
         };
-        within(&net, Duration::from_nanos(due_ns - now_ns), news).await;
+        within(&net, Duration::from_nanos(due_ns.saturating_sub(state.cluster.now_ns())), news).await;
     }
 }
 
@@ -155,30 +163,37 @@ fn note_ending(state: &State, map: &Metadata, table: &Regions) {
         }
         frees_memory |= region.is_automatic
             && region.prefix.is_empty()
+            && may_move(state, region.db).is_ok()
             && map.partitions[usize::from(region.home())].involves(state.cluster.me());
     }
     state.eviction.copies.is_spreading.store(frees_memory, Relaxed);
 }
 
-/// Dissolves `region` if there is a reason. Returns by how many bytes this node may grow before the next check.
-async fn check(net: &Net, region: &Region, seen: &mut Seen) -> u64 {
-    let state = &*net.worker().state;
-    let (Region { db, prefix, .. }, now_ns) = (region, state.cluster.now_ns());
-    seen.note(Load::of(state, region), prefix.is_empty(), now_ns);
+/// Finds out how large `region` is, and how large it may be. This node `has_grown` if its memory has raised the alarm.
+async fn measure(net: &Net, region: &Region, seen: &mut Seen, has_grown: bool) {
+    let Region { db, prefix, .. } = region;
     // A region that seems idle is still measured now and then: distributed transactions add keys, but are not counted as
     // requests.
-    if seen.used_ns == now_ns || fastrand::u8(..16) == 0 {
+    if has_grown || seen.used_ns >= seen.measured_ns || fastrand::u8(..16) == 0 {
         let usage = measure_once(net, PartitionSet::from_iter([region.home()]), *db, prefix, u64::MAX).await;
         seen.bytes = usage.map_or(seen.bytes, |usage| usage.bytes);
+        seen.measured_ns = net.worker().state.cluster.now_ns();
     }
     if prefix.is_empty() {
         seen.room = home::max_database_bytes(net, *db).await.or(seen.room);
     }
+}
+
+/// Dissolves `region` if there is a reason. Returns by how many bytes this node may grow before it is measured again.
+async fn check(net: &Net, region: &Region, seen: &Seen) -> u64 {
+    let state = &*net.worker().state;
+    let (Region { db, prefix, .. }, now_ns) = (region, state.cluster.now_ns());
     let max_bytes = state.region_max_bytes(*db);
     let room = seen.room.unwrap_or(max_bytes);
     let allowed = room.saturating_sub(seen.bytes).max(room / GROWTH_DIVISOR);
     let why = match *seen {
         _ if !state.makes_regions() => "automatic regions are off",
+        _ if prefix.is_empty() && are_clients_routed(&state.cluster.map()) => ROUTED,
         Seen { bytes, .. } if bytes > max_bytes => "it has grown beyond region-max-size",
         Seen { bytes, .. } if bytes > room => FULL,
         Seen { strikes: STRIKES.., .. } if prefix.is_empty() => BUSY,

@@ -109,6 +109,9 @@ impl<'a, 'p> Wait<'a, 'p> {
         self.cut()?;
         self.is_split = shape::is_split(state, db, self.tries.command, self.tries.request.as_args());
         self.queues.is_prompt = !self.is_split;
+        if self.is_split {
+            state.count_batch(db, 1);
+        }
         erased(self.begin(limit.is_some())).await?;
         self.tries.has_waited = true;
         let _blocked = Counted::begin(&state.clients.blocked);

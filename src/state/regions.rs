@@ -55,8 +55,8 @@ pub(crate) enum RegionRequest {
     List(Done<Vec<Listed>>),
     /// Find out whether this candidate should be a region.
     Try(usize, Vec<u8>),
-    /// Estimate the requests for the keys of a gateway's candidate.
-    Count(usize, Vec<u8>, Done<u64>),
+    /// Estimate the requests for the keys of a candidate.
+    Count(usize, Vec<u8>, Done<Usage>),
     /// Let flushes go on once the table with this revision has been replaced.
     ReleaseFlushes(u64),
 }

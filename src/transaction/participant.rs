@@ -36,7 +36,6 @@ use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys};
 use crate::state::pubsub::census::{Census, Query};
 use crate::state::regions::RegionRequest;
 use crate::state::replication::{Haste, Waits};
-use crate::state::transaction::regions::Usage;
 use crate::state::transaction::{Answer, Ask};
 use crate::state::{State, unix_ms};
 use shoal_protocol::resp::Output;
@@ -79,10 +78,10 @@ pub async fn answer(net: &Net, ask: Ask) -> Answer {
             state.regions.orders.send(RegionRequest::Count(
                 db,
                 prefix,
-                Box::new(|requests| drop(done.send(requests))),
+                Box::new(|usage| drop(done.send(usage))),
             ));
-            let Ok(Ok(requests)) = counted.await else { return Answer::Busy };
-            Answer::Measured(Usage { requests, ..Usage::default() })
+            let Ok(Ok(usage)) = counted.await else { return Answer::Busy };
+            Answer::Measured(usage)
         }
         Ask::Finish { id, partitions, commit: true } => {
             Box::pin(two_phase::apply(net, id, partitions.into_iter().collect())).await

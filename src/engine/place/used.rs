@@ -1,9 +1,12 @@
 //! What the keys of a transaction have in common, and the counts by which regions are made and dissolved (`regions/`).
+//!
+//! A command is *rigid* if spreading its database would leave the nodes as busy: it writes a hot key, as a queue does, or belongs to a
+//! transaction that no prefix would keep together, and that would take several times as long.
 
 use super::distributed::runs_script;
 use super::is_spread;
 use crate::engine::context::RequestContext;
-use crate::engine::table::command::Command;
+use crate::engine::table::command::{Command, flag};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::{self, spec};
 use crate::state::State;
@@ -103,17 +106,20 @@ pub(super) fn count_for_regions<'a>(
 
 #[inline(never)]
 fn count_in(partition: &Partition, db: usize, commands: &[(&Command, Args)], are_queued: bool) {
-    let mut is_rigid = None;
+    let (is_gathered, mut needs_whole) = (partition.has_gathered(db), None);
     for (command, args) in commands.iter().copied() {
         let (mut first, mut keys) = (None, 0);
         visit_keys(command, args, |key| {
             first = first.or(Some(key));
             keys += 1;
         });
-        let Some(key) = first else { continue };
-        let is_atomic = (are_queued || runs_script(command) || (keys > 1 && !is_spread(command, args)))
-            && *is_rigid
-                .get_or_insert_with(|| !partition.has_gathered(db) || need_whole_database(db, commands));
+        // A script that declares no key counts for the whole database.
+        let Some(key) = first.or(runs_script(command).then_some(b"")) else { continue };
+        let mut is_atomic = are_queued || runs_script(command) || (keys > 1 && !is_spread(command, args));
+        if is_gathered {
+            is_atomic = is_atomic && *needs_whole.get_or_insert_with(|| need_whole_database(db, commands))
+                || command.flags.has(flag::WRITE) && partition.is_rewritten(key);
+        }
         partition.count_request(db, key, is_atomic);
     }
 }

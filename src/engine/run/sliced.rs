@@ -205,6 +205,9 @@ fn slice(
             // This node has just joined a cluster: the request is routed when it is called again.
             _ => return Ok(End::Paused(Flow::Contended)),
         }
+        if held[0].1.has_gathered(context.client.db) {
+            held[0].1.count_request(context.client.db, b"", false);
+        }
         let mut keys = context.keys(held, Routed::new());
         let before_ns = budget.spent_ns();
         let is_done = walk.step(&mut keys, request, number, &mut budget);

@@ -212,6 +212,9 @@ impl Redefining<'_> {
             if self.turn.is_none() && !dbs.resharded.is_empty() {
                 return Ok(None);
             }
+            for db in dbs.upstream.gathered.iter().copied() {
+                crate::regions::spread_automatic(net, db, "it has been in warm mode").await?;
+            }
             crate::upstream::warm::drain(net, dbs.upstream.to_proxy).await?;
             let empty = must_be_empty(state, &dbs);
             let reserved = Coordinator::of(net, self.client, self.proto).freeze_empty(&empty).await?;

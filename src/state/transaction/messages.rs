@@ -244,7 +244,8 @@ pub enum Ask {
     AwaitDisk,
     /// To any member: answer [`Answer::Replies`] for the subscribers of the whole cluster.
     Census(Vec<Query>),
-    /// From a gateway: count the requests for the keys with this prefix in this database for a while, and answer [`Answer::Measured`].
+    /// Count the requests for the keys with this prefix in this database for a while, and answer [`Answer::Measured`] with an estimate
+    /// for the cluster. In place of keys, that has the number of partitions that were counted in; 0 from a node of 0.4.0.
     Trial(usize, Vec<u8>),
     /// Invalidate what this committed transaction has changed in these partitions, and keep its locks. Answer [`Answer::Done`] once the
     /// nodes of the caching clients have heard of it.

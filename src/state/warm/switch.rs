@@ -74,6 +74,8 @@ pub(crate) struct Switch {
     pub(crate) to_proxy: u64,
     /// The databases that go from proxy to warm mode. They must be empty, as their keys have missed the writes of proxy mode.
     pub(crate) to_warm: Vec<usize>,
+    /// Those that are to be in warm mode, where no key moves, and that the cluster has gathered by itself. They are spread first.
+    pub(crate) gathered: Vec<usize>,
 }
 
 impl Switch {
@@ -100,7 +102,14 @@ impl State {
     pub(crate) fn switch_to(&self, configured: &[Option<Settings>]) -> Switch {
         let mut switch = Switch::default();
         for db in 0..self.keyspace.databases() {
-            switch.add(db, &self.warm.plans.history(db), configured[db.min(MAX_CACHES)].as_ref());
+            let settings = configured[db.min(MAX_CACHES)].as_ref();
+            switch.add(db, &self.warm.plans.history(db), settings);
+            if settings.is_some_and(|settings| settings.mode == Mode::Warm)
+                && !self.is_warming(db)
+                && self.keyspace.sharding().whole(db).is_some_and(|whole| whole.is_automatic)
+            {
+                switch.gathered.push(db);
+            }
         }
         switch
     }

@@ -10,6 +10,7 @@ use crate::state::replication::effect;
 use crate::state::transaction::regions::{Leaving, Position, Usage};
 use crate::store::db::Db;
 use crate::store::entry::Entry;
+use crate::store::hasher::hash;
 use crate::store::table::Keyed;
 use std::cell::Cell;
 use std::ops::Range;
@@ -29,6 +30,8 @@ pub(crate) struct Filing {
     /// Its stamp in this node's table.
     pub(crate) wanted: u64,
     counters: Vec<Counter>,
+    /// The hashes of some keys that were written lately in gathered databases.
+    written: Cell<[u16; 8]>,
 }
 
 /// Counts the requests that have run here for the keys with a prefix.
@@ -42,7 +45,7 @@ struct Counter {
 }
 
 /// Numbers of requests: all, and those of them that would be distributed transactions, or parts of such, without a region.
-/// In a [gathered](Partition::has_gathered) database, the latter are only those that no prefix would keep together.
+/// In a [gathered](Partition::has_gathered) database, the latter are the rigid ones (`engine/place/used.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     pub(crate) all: u64,
@@ -131,6 +134,18 @@ impl Partition {
         self.filing.counters.iter().any(|it| it.is_automatic && it.db == db && it.prefix.is_empty())
     }
 
+    /// Notes a write of `key` in such a database, and returns whether that is one of the last few keys that were written.
+    pub(crate) fn is_rewritten(&self, key: &[u8]) -> bool {
+        let (mut written, h) = (self.filing.written.get(), hash(key) as u16);
+        let is_known = written.contains(&h);
+        if !is_known {
+            written.rotate_right(1);
+            written[0] = h;
+            self.filing.written.set(written);
+        }
+        is_known
+    }
+
     /// Counts a request whose first key is `key`. For `is_atomic`, see [`Requests`].
     #[cold]
     pub(crate) fn count_request(&self, db: usize, key: &[u8], is_atomic: bool) {
@@ -157,11 +172,11 @@ impl Partition {
         });
     }
 
-    /// Ends that, and returns the count.
+    /// Ends the oldest such trial, and returns its count.
     pub(crate) fn end_trial(&mut self, db: usize, prefix: &[u8]) -> u64 {
         let ended =
             self.filing.counters.extract_if(.., |it| it.is_trial && it.db == db && *it.prefix == *prefix);
-        ended.map(|counter| counter.requests.get().all).sum()
+        ended.take(1).map(|counter| counter.requests.get().all).sum()
     }
 
     /// Counts the requests for these `regions` from now on, and for no other ones.

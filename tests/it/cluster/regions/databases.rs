@@ -3,14 +3,16 @@
 use super::{home_of, keys_served, regions};
 use crate::commands::keyspace::info;
 use crate::harness::asking::says;
-use crate::harness::cluster::{Cluster, assert_no_errors, assert_nothing_lost, signal, write_through_all};
+use crate::harness::cluster::{
+    Cluster, assert_no_errors, assert_nothing_lost, open_cluster_client_port, signal, write_through_all,
+};
 use crate::harness::leases::{LONGEST_LEASE, MODERATE_LEASE};
 use crate::harness::node;
 use crate::scripting::scripts::pipeline;
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
-/// As Sidekiq's, these keys share no prefix.
+/// These keys share no prefix.
 const JOB: [&str; 6] = [
     "MULTI",
     "SADD queues mail",
@@ -117,8 +119,42 @@ fn a_swap_with_a_spread_database_or_a_region_by_hand_spreads_it_first() {
     assert!(keys_served(&cluster).iter().all(|keys| *keys > 50));
 }
 
+#[test]
+fn warm_mode_or_a_port_for_cluster_clients_spreads_it() {
+    let (cluster, old) = (start(&[LONGEST_LEASE]), node(&[]));
+    let (mut client, mut other) = (cluster.nodes[0].connect(), cluster.nodes[1].connect());
+    run(&mut other, ["SELECT 1"]);
+    until_status(&cluster, "database 1 lies on node", || {
+        [&mut client, &mut other].into_iter().for_each(|it| run(it, JOB))
+    });
+    gather(&cluster, &mut client);
+
+    let warm = format!("CACHE SET old db=1 upstream=redis,{} upstream-mode=warm", old.resp_addr());
+    assert_eq!(says(&mut client, &warm), "+OK");
+    let status = cluster.status();
+    assert!(status.contains("database 1 is spread: it has been in warm mode"), "{status}");
+    assert!(status.contains("database 0 lies on node"), "{status}");
+
+    cluster.nodes.iter().for_each(|node| _ = open_cluster_client_port(node));
+    until_status(&cluster, "database 0 is spread: clients at cluster-client-port", || {});
+}
+
 mod long {
     use super::*;
+
+    #[test]
+    fn a_database_that_scripts_without_keys_keep_busy_is_spread() {
+        let cluster = start(&[LONGEST_LEASE]);
+        let mut client = cluster.nodes[1].connect();
+        gather(&cluster, &mut client);
+        cluster.await_that("it stays", || {
+            run(
+                &mut client,
+                ["EVAL \"for i = 1, 300000 do end return redis.call('EXISTS', 'queues')\" 0"; 100],
+            );
+            cluster.status().contains("spread: it would take more than half a core")
+        });
+    }
 
     #[test]
     fn batches_of_unrelated_keys_gather_their_database_in_both_protocols() {
@@ -175,7 +211,7 @@ mod long {
         const HEAVY: &str = "EVAL \"for i = 1, 300000 do end return redis.call('INCR', KEYS[1])\" 1 count";
         let cluster = start(&[LONGEST_LEASE]);
         let mut client = cluster.nodes[1].connect();
-        let (names, writers) = write_through_all(&cluster, "writer", 50);
+        let (names, writers) = write_through_all(&cluster, "writer", 500);
         gather(&cluster, &mut client);
         cluster.await_that("it stays", || {
             run(&mut client, [HEAVY; 500]);
