@@ -544,6 +544,8 @@ fn run_worker(
             }
         }
         listeners.serve(&state, index, &jobs);
+        let log = Arc::clone(&state.log);
+        spawn_local(async move { log.call_writer().await });
         let serving = spawn_local(serve_batches);
         if index == 0 {
             spawn_local(crate::export::leaving::stop_lone_node(Arc::clone(&batches.worker.state)));

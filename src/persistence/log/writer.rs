@@ -31,7 +31,7 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 /// How long records gather after a write, unless a reply waits for them.
-const GATHER_DELAY: Duration = Duration::from_millis(1);
+const GATHER_DELAY: Duration = Duration::from_millis(5);
 /// How often the writer looks at a rewrite, or tries a failed write again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the file is synced with `everysec`, and how long a sync takes to count as delayed.

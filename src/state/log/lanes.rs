@@ -38,6 +38,8 @@ pub(super) struct Waiters {
     pub(super) all: Vec<(Goal, Waker)>,
     /// What the writer has been called for.
     pub(super) asked: Goal,
+    /// The task that calls it, on a worker: see [`Log::call_writer`].
+    pub(super) caller: Option<Waker>,
 }
 
 #[derive(Default)]

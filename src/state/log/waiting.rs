@@ -1,7 +1,9 @@
 //! What replies and acknowledgements wait for in the log.
 
 use super::Log;
+use super::lanes::Waiters;
 use crate::state::sync::worker::present_worker;
+use parking_lot::MutexGuard;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -93,6 +95,11 @@ impl Log {
         if self.has_reached(goal) { Some(true) } else { self.is_failing().then_some(false) }
     }
 
+    /// Asks the writer to hurry for `goal`, which the caller will poll later.
+    pub(crate) fn ask_for(&self, goal: Goal) {
+        self.ask(self.lanes.own().waiters.lock(), goal);
+    }
+
     /// Ready once `goal` is reached; yields false if the log cannot be written. The writer is asked to hurry.
     pub(crate) fn poll(&self, goal: Goal, task: &mut Context<'_>) -> Poll<bool> {
         let mut waiters = self.lanes.own().waiters.lock();
@@ -100,13 +107,40 @@ impl Log {
             return Poll::Ready(outcome);
         }
         waiters.all.push((goal, task.waker().clone()));
-        let asked = waiters.asked.and(goal);
-        let is_new = std::mem::replace(&mut waiters.asked, asked) != asked;
-        drop(waiters);
-        if is_new {
-            self.order(|orders| orders.sync_to = orders.sync_to.max(goal.synced));
-        }
+        self.ask(waiters, goal);
         Poll::Pending
+    }
+
+    fn ask(&self, mut waiters: MutexGuard<Waiters>, goal: Goal) {
+        let asked = waiters.asked.and(goal);
+        if std::mem::replace(&mut waiters.asked, asked) == asked || self.has_reached(goal) {
+            return;
+        }
+        if let Some(caller) = &waiters.caller {
+            return caller.wake_by_ref();
+        }
+        drop(waiters);
+        self.call_for(asked);
+    }
+
+    fn call_for(&self, goal: Goal) {
+        self.order(|orders| orders.sync_to = orders.sync_to.max(goal.synced));
+    }
+
+    /// Calls the writer for the tasks of this worker, for ever. It runs behind those that are ready, so one write serves them all.
+    pub(crate) async fn call_writer(&self) {
+        let (waiters, mut called) = (&self.lanes.own().waiters, Goal::default());
+        std::future::poll_fn(|task| {
+            let mut waiters = waiters.lock();
+            waiters.caller.get_or_insert_with(|| task.waker().clone());
+            let asked = waiters.asked;
+            drop(waiters);
+            if std::mem::replace(&mut called, asked) != asked && !self.has_reached(asked) {
+                self.call_for(asked);
+            }
+            Poll::Pending
+        })
+        .await
     }
 
     /// [`Log::poll`] as a future.
@@ -166,6 +200,19 @@ mod tests {
         log.note_written(5);
         assert!(log.has_reached(log.usual_goal(5)));
         assert!(!log.has_reached(log.strict_goal(5)));
+    }
+
+    #[test]
+    fn a_worker_calls_the_writer_once_for_all_its_tasks() {
+        let log = log("always");
+        let mut caller = Box::pin(log.call_writer());
+        let mut run_caller = || caller.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
+        assert!(run_caller());
+        log.ask_for(log.usual_goal(5));
+        assert_eq!(poll(&log, log.usual_goal(7)), Poll::Pending);
+        assert_eq!(log.orders().sync_to, 0);
+        assert!(run_caller());
+        assert_eq!(log.orders().sync_to, 7);
     }
 
     #[test]

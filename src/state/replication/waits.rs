@@ -169,16 +169,19 @@ impl Waits {
 
     /// Ready once everything is acknowledged; yields false if that can no longer be known.
     pub(crate) fn poll(&mut self, task: &mut Context<'_>) -> Poll<bool> {
-        // The log is polled first, so that the disk syncs while the replicas work.
-        if let Some((handle, goal)) = &self.log {
-            match handle.log().poll(*goal, task) {
-                Poll::Ready(true) => self.log = None,
-                other => return other,
-            }
+        // The log is usually written while the replicas work. A task that polled it first would be woken twice.
+        if let Some((handle, goal)) = self.log.as_ref().filter(|_| !self.replicas.is_empty()) {
+            handle.log().ask_for(*goal);
         }
         while let Some((stream, position)) = self.replicas.last() {
             match stream.poll_safe(*position, task) {
                 Poll::Ready(true) => drop(self.replicas.pop()),
+                other => return other,
+            }
+        }
+        if let Some((handle, goal)) = &self.log {
+            match handle.log().poll(*goal, task) {
+                Poll::Ready(true) => self.log = None,
                 other => return other,
             }
         }
