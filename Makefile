@@ -259,7 +259,7 @@ bench-targets: dist
 bench-production: dist
 	$(COMPARE) production $(OPTIONS)
 
-# The CPU time of every command with keys on three nodes, beside Valkey with a replica.
+# The CPU time of all families of commands at a node, a cluster and a gateway, beside Valkey; the worst rows come first.
 bench-sweep: dist
 	SHOAL_BINARY=$(CURDIR)/target/dist/shoal cargo test --test it costs::sweep::times -- --ignored --nocapture
 

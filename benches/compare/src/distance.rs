@@ -7,14 +7,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use shoal_testkit::Value;
-use shoal_testkit::resp::Client;
+use shoal_testkit::resp::{self, Client};
 use shoal_testkit::slow_way::{SlowWay, Speed};
 
 use crate::cost::median;
 use crate::forwarded::judged;
 use crate::nodes::{Cluster, Node};
-use crate::patterns::{Request, pipeline, words};
 use crate::{Failure, Options, contender};
+
+/// The arguments of a request.
+type Request = Vec<String>;
 
 const ONE_WAY: Duration = Duration::from_millis(20);
 /// How long a crowd works before it is measured, so that the nodes find its hot keys.
@@ -193,4 +195,19 @@ fn watched() -> Vec<Vec<Request>> {
         vec![words(&format!("GET {key}"))],
         multi([format!("SET {key} 1")]),
     ]
+}
+
+/// Sends `requests` at once, and reads their replies.
+fn pipeline(client: &mut Client, requests: &[Request]) -> io::Result<Vec<Value>> {
+    let bytes: Vec<u8> = requests.iter().flat_map(|request| resp::encode(request)).collect();
+    client.send_raw(&bytes)?;
+    // A client in a crowd at distant nodes may wait for hundreds of round trips.
+    let mut next =
+        || client.recv_within(Duration::from_secs(60))?.ok_or(io::Error::from(io::ErrorKind::TimedOut));
+    requests.iter().map(|_| next()).collect()
+}
+
+/// The request whose arguments `line` separates by spaces.
+fn words(line: &str) -> Request {
+    line.split(' ').map(String::from).collect()
 }

@@ -13,12 +13,12 @@ mod contender;
 mod cost;
 mod distance;
 mod documents;
-mod everyday;
 mod failover;
 mod floor;
 mod forwarded;
 mod full;
 mod growth;
+mod idle;
 mod load;
 mod memory;
 mod misses;
@@ -26,7 +26,6 @@ mod mix;
 mod moving;
 mod nodes;
 mod one_node;
-mod patterns;
 mod peers;
 mod production;
 mod proxy;
@@ -45,7 +44,7 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: shoal-compare [targets|production|cost|memory|full|growth|scale|cluster|distance|patterns|log|snapshots|tags|all] [options]
+const USAGE: &str = "usage: shoal-compare [targets|production|cost|memory|full|growth|scale|cluster|distance|log|snapshots|tags|all] [options]
        shoal-compare train [--shoal FILE]    measures nothing: the training for `make dist`
   --quick         a look in under a minute instead of a measurement
   --shoal FILE    the binary to measure (target/dist/shoal)
@@ -168,9 +167,6 @@ fn compare(args: &[String]) -> Result<bool, Failure> {
     if (all || what == "distance") && options.shoal.exists() {
         held &= distance::report(&options)?;
     }
-    if (all || what == "patterns") && options.shoal.exists() {
-        held &= patterns::report(&options)?;
-    }
     if (all || what == "tags") && options.shoal.exists() {
         held &= tags::report(&options)?;
     }
@@ -209,8 +205,8 @@ fn parse(args: &[String]) -> Result<(String, Options), Failure> {
             "--keys" => options.keys = Some(value()?.parse()?),
             "--workers" => options.workers = value()?.parse()?,
             "--rounds" => options.rounds = value()?.parse()?,
-            "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "patterns" | "log"
-            | "snapshots" | "tags" | "distance" | "production" | "all" | "train"
+            "targets" | "cost" | "memory" | "full" | "growth" | "scale" | "cluster" | "log" | "snapshots"
+            | "tags" | "distance" | "production" | "all" | "train"
                 if what.is_none() =>
             {
                 what = Some(arg.clone());

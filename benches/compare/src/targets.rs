@@ -2,7 +2,7 @@
 
 use crate::forwarded::judged;
 use crate::{
-    Failure, Options, bullmq, chart, clusters, documents, everyday, misses, one_node, peers, proxy, queues,
+    Failure, Options, bullmq, chart, clusters, documents, idle, misses, one_node, peers, proxy, queues,
     resident, scraping,
 };
 
@@ -33,7 +33,7 @@ const GROUPS: &[Group] = &[
     one_node::rows,
     clusters::rows,
     peers::rows,
-    everyday::rows,
+    idle::rows,
     bullmq::rows,
     queues::rows,
     misses::rows,

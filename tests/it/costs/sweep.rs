@@ -3,9 +3,11 @@
 //! `sweep/examples.txt` has the requests. A table that doubles or a buffer that is renewed only adds to a count, so a
 //! count that is too high is taken again, and the least one holds.
 
+mod contender;
 mod example;
 mod findings;
 mod mended;
+mod scene;
 mod shape;
 mod stage;
 mod times;

@@ -43,11 +43,22 @@ pub fn all(types: &[&str]) -> Vec<Example> {
     lines.iter().map(|line| Example::parse(line)).collect()
 }
 
-/// Those whose requests match a pattern in SHOAL_SWEEP_ONLY, if that is set.
+/// The patterns in SHOAL_SWEEP_ONLY, or one for everything.
+pub fn only() -> Vec<String> {
+    std::env::var("SHOAL_SWEEP_ONLY").unwrap_or("*".into()).split('|').map(String::from).collect()
+}
+
+/// Those whose requests match one of these.
+pub fn matching(types: &[&str]) -> Vec<Example> {
+    let (only, mut examples) = (only(), all(types));
+    examples.retain(|example| only.iter().any(|one| fits(one.as_bytes(), example.line.as_bytes())));
+    examples
+}
+
+/// The same, of which there must be some.
 pub fn chosen(types: &[&str]) -> Vec<Example> {
-    let (only, mut examples) = (std::env::var("SHOAL_SWEEP_ONLY").unwrap_or("*".into()), all(types));
-    examples.retain(|example| only.split('|').any(|one| fits(one.as_bytes(), example.line.as_bytes())));
-    assert!(!examples.is_empty(), "no example matches {only}");
+    let examples = matching(types);
+    assert!(!examples.is_empty(), "no example matches {:?}", only());
     examples
 }
 

@@ -15,7 +15,7 @@ use crate::harness::leases::LONGEST_LEASE;
 use crate::harness::{node, text};
 
 /// The slow log is off, as the report of a script has the arguments of its slow commands. A read from a copy would hide what it costs to forward one.
-pub const CALM: &[&str] = &[
+const CALM: &[&str] = &[
     "--read-from",
     "primary",
     "--workers",
@@ -85,6 +85,18 @@ impl Stage {
     /// A stage with the same keys on other `servers`, of which the first takes the requests.
     pub fn twin(&self, servers: Vec<Server>) -> Stage {
         Stage::new(Cluster { nodes: servers }, self.tags.clone(), self.large_elements)
+    }
+
+    /// The same stage, whose requests go through a `gateway`.
+    pub fn behind(mut self, gateway: Server) -> Stage {
+        self.clients = Clients { resp: gateway.connect(), memcached: None };
+        self.cluster.nodes.insert(0, gateway);
+        self
+    }
+
+    /// Sends `requests` that are not counted.
+    pub fn call(&mut self, requests: &[Words]) -> Result<(), String> {
+        self.clients.call(requests).map(drop)
     }
 
     fn new(cluster: Cluster, tags: Vec<Vec<String>>, large_elements: usize) -> Stage {

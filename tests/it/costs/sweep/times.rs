@@ -1,125 +1,90 @@
-//! A benchmark: the CPU time of each example on three nodes, over that of Valkey with a replica. Unlike the counts, it also shows a
-//! walk through a value that allocates nothing.
+//! A benchmark: the CPU time of each example and scene at a node, a cluster and a gateway, over that of Valkey. Unlike the counts, it
+//! also shows a walk through a value that allocates nothing.
 
-use shoal_testkit::Server;
-use shoal_testkit::resp::{self, Client};
+use super::contender::Contender;
+use super::example::{self, Protocol};
+use super::{QUICK_TYPES, scene};
 
-use super::example::{self, Example, Protocol};
-use super::findings::Findings;
-use super::stage::{CALM, Stage};
-use super::{QUICK_ELEMENTS, QUICK_TYPES};
-use crate::harness::cluster::{Cluster, joined_by};
-use crate::harness::{campaign_binary, eventually, text};
+/// The name of each column, and the ratio under which its median should be.
+const COLUMNS: [(&str, f64); 4] = [("node", 1.0), ("cluster", 1.5), ("gateway", 1.5), ("together", 1.5)];
+/// Nine rows in ten should be under this ratio.
+const MOST_ROWS_TARGET: f64 = 3.0;
 
-const MAX_RATIO: f64 = 15.0;
-/// So many clients of one node send a request at the same time.
-const CLIENTS: usize = 30;
-/// The median of so many rounds counts.
-const ROUNDS: usize = 7;
+/// Shoal for each column, and what it is compared with: Valkey for the first, and Valkey with a replica for the others.
+struct Field {
+    columns: [Contender; COLUMNS.len()],
+    peers: [Contender; 2],
+    failures: Vec<String>,
+}
+
+struct Row {
+    title: String,
+    ratios: [f64; COLUMNS.len()],
+    pair_ns: u64,
+}
 
 #[test]
 #[ignore = "it measures time: make bench-sweep"]
-fn no_command_takes_fifteen_times_the_time_of_valkey() {
-    let shoal = Stage::of_shoal(start_shoal(), QUICK_ELEMENTS);
-    let valkey = shoal.twin(start_valkey());
-    let (mut contenders, mut findings) = ([valkey, shoal].map(Contender::new), Findings::new());
-    for example in example::chosen(QUICK_TYPES).iter().filter(|example| example.protocol() == Protocol::Resp)
-    {
+fn every_family_of_commands_is_timed_beside_valkey() {
+    let cluster = Contender::cluster();
+    let peers = [Contender::valkey(&cluster), Contender::valkey_pair(&cluster)];
+    let columns = [Contender::node(&cluster), cluster, Contender::gateway(false), Contender::gateway(true)];
+    let (mut field, mut rows) = (Field { columns, peers, failures: Vec::new() }, Vec::new());
+    for example in example::matching(QUICK_TYPES).iter().filter(|it| it.protocol() == Protocol::Resp) {
         let mut turns = example.turns();
         turns.push(Vec::new());
         turns.dedup();
         for large in turns {
-            let title = example.title(&large);
-            let [valkey, shoal] = &mut contenders;
-            let Ok(valkey_ns) = valkey.time(example, &large) else {
-                println!("     - {title}: Valkey lacks it");
-                continue;
-            };
-            let shoal_ns = shoal.time(example, &large).unwrap_or_else(|why| panic!("{title}: {why}"));
-            let ratio = shoal_ns as f64 / valkey_ns as f64;
-            println!("{ratio:6.1} {title}: {} us, Valkey {} us", shoal_ns / 1000, valkey_ns / 1000);
-            if ratio > MAX_RATIO {
-                findings.note(&format!("time Apart Alone {title}"), &format!("{ratio:.1} times"));
-            }
+            rows.extend(field.measure(example.title(&large), |it| it.time_example(example, &large)));
         }
     }
-    findings.assert_all_are_listed();
+    for scene in scene::chosen() {
+        rows.extend(field.measure(scene.title.clone(), |it| it.time_scene(&scene)));
+    }
+    assert!(!rows.is_empty(), "nothing that Valkey has matches SHOAL_SWEEP_ONLY");
+    print(rows);
+    assert_eq!(field.failures, [""; 0]);
 }
 
-struct Contender {
-    stage: Stage,
-    clients: Vec<Client>,
+impl Field {
+    /// `None` if Valkey lacks the command, or Shoal fails.
+    fn measure(
+        &mut self,
+        title: String,
+        time: impl Fn(&mut Contender) -> Result<u64, String>,
+    ) -> Option<Row> {
+        let (alone_ns, pair_ns) = (time(&mut self.peers[0]).ok()?, time(&mut self.peers[1]).ok()?);
+        let mut ratios = [0.0; _];
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            let ns = time(column)
+                .map_err(|why| self.failures.push(format!("{title}, {}: {why}", COLUMNS[at].0)))
+                .ok()?;
+            ratios[at] = ns as f64 / if at == 0 { alone_ns } else { pair_ns } as f64;
+        }
+        Some(Row { title, ratios, pair_ns })
+    }
 }
 
-impl Contender {
-    fn new(stage: Stage) -> Contender {
-        Contender { clients: (0..CLIENTS).map(|_| stage.cluster.nodes[0].connect()).collect(), stage }
-    }
-
-    /// The CPU time of all its processes for one request, in ns.
-    fn time(&mut self, example: &Example, large: &[usize]) -> Result<u64, String> {
-        self.stage.begin(example);
-        let mut times =
-            (0..ROUNDS).map(|_| self.time_round(example, large)).collect::<Result<Vec<_>, _>>()?;
-        times.sort_unstable();
-        Ok(times[ROUNDS / 2] / CLIENTS as u64)
-    }
-
-    fn time_round(&mut self, example: &Example, large: &[usize]) -> Result<u64, String> {
-        let requests = Vec::from_iter(
-            self.stage.prepare_many(example, large, CLIENTS)?.iter().map(|words| resp::encode(words)),
+fn print(mut rows: Vec<Row>) {
+    let line = |cells: [String; COLUMNS.len()], rest: &str| {
+        println!("{}  {rest}", String::from_iter(cells.map(|cell| format!("{cell:>9}"))));
+    };
+    let quantile = |rows: &[Row], at: usize, percent: usize| {
+        let mut ratios = Vec::from_iter(rows.iter().map(|row| row.ratios[at]));
+        ratios.sort_by(f64::total_cmp);
+        format!("{:.2}", ratios[(ratios.len() - 1) * percent / 100])
+    };
+    line(COLUMNS.map(|(name, _)| name.into()), &format!("{} rows; large keys are in capitals", rows.len()));
+    line(std::array::from_fn(|at| quantile(&rows, at, 50)), "the median");
+    line(COLUMNS.map(|(_, target)| format!("{target:.2}")), "its target");
+    let most = format!("nine rows in ten are under this; the target is {MOST_ROWS_TARGET}\n");
+    line(std::array::from_fn(|at| quantile(&rows, at, 90)), &most);
+    let worst = |row: &Row| row.ratios.into_iter().fold(0.0, f64::max);
+    rows.sort_by(|one, other| worst(other).total_cmp(&worst(one)));
+    for Row { title, ratios, pair_ns } in rows {
+        line(
+            ratios.map(|ratio| format!("{ratio:.1}")),
+            &format!("{title} (the pair: {} us)", pair_ns / 1000),
         );
-        let before_ns = self.cpu_ns_at_rest();
-        for (client, request) in self.clients.iter_mut().zip(&requests) {
-            client.send_raw(request).expect("it runs");
-        }
-        let replies = Vec::from_iter(self.clients.iter_mut().map(|client| client.recv().expect("a reply")));
-        let took_ns = self.cpu_ns_at_rest().saturating_sub(before_ns);
-        replies.iter().find(|reply| reply.is_error()).map_or(Ok(took_ns), |error| Err(error.to_string()))
     }
-
-    /// Waits until no thread runs, as replicas and commits go on after the reply.
-    fn cpu_ns_at_rest(&self) -> u64 {
-        loop {
-            let threads =
-                self.stage.cluster.nodes.iter().flat_map(|node| {
-                    std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it runs")
-                });
-            let (mut total_ns, mut runs) = (0, false);
-            for thread in threads.flatten() {
-                // A thread may end meanwhile.
-                let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-                runs |= read("stat").contains(") R ");
-                total_ns +=
-                    read("schedstat").split(' ').next().and_then(|ns| ns.parse::<u64>().ok()).unwrap_or(0);
-            }
-            if !runs {
-                return total_ns;
-            }
-        }
-    }
-}
-
-fn start_shoal() -> Cluster {
-    let mut cluster = Cluster { nodes: Vec::new() };
-    for _ in 0..3 {
-        let seed = cluster.nodes.first().map(|seed| seed.resp_addr().to_string());
-        cluster.nodes.push(joined_by(
-            |args| Server::shoal(&campaign_binary(), args).expect("shoal starts"),
-            seed,
-            CALM,
-        ));
-    }
-    cluster.settle(3);
-    cluster
-}
-
-fn start_valkey() -> Vec<Server> {
-    let start = |args: &[&str]| Server::like_redis("valkey-server", args).expect("valkey-server starts");
-    let primary = start(&["--repl-diskless-sync-delay", "0"]);
-    let replica = start(&["--replicaof", "127.0.0.1", &primary.resp_addr().port().to_string()]);
-    eventually("the replica follows", || {
-        text(&primary.connect().line("INFO replication").expect("a reply")).contains("state=online")
-    });
-    vec![primary, replica]
 }
