@@ -30,6 +30,7 @@ use crate::server::listeners::{Listeners, Unavailable, note_open};
 use crate::server::{listen, stopping, tls, unix};
 use crate::state::State;
 use crate::state::snapshots::Stop;
+use crate::state::stats::WorkerStats;
 use crate::state::sync::worker::become_worker;
 use crate::transaction::participant;
 use crate::transport::LOOKUP_TIMEOUT;
@@ -518,11 +519,16 @@ fn run_worker(
 ) {
     become_worker(index);
     let (state, jobs) = (Arc::clone(&host.state), Arc::clone(&host.jobs));
-    let (begins, ends) = (Arc::clone(&state), Arc::clone(&state));
+    // Wakers in the state keep the runtime's hooks alive, so these must not own the state. The outer count is this worker's alone.
+    let own = Arc::new(Arc::clone(&state));
+    let hook = |note: fn(&WorkerStats, Instant)| {
+        let own = Arc::downgrade(&own);
+        move || own.upgrade().into_iter().for_each(|state| note(state.stats.worker(index), Instant::now()))
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .on_thread_unpark(move || begins.stats.worker(index).begin_round(Instant::now()))
-        .on_thread_park(move || ends.stats.worker(index).end_round(Instant::now()))
+        .on_thread_unpark(hook(WorkerStats::begin_round))
+        .on_thread_park(hook(WorkerStats::end_round))
         .build_local(LocalOptions::default());
     let worker = Worker::new(Arc::clone(&state), index);
     let (batches, serve_batches) = Batches::new(worker.clone());

@@ -41,6 +41,7 @@ async fn a_node_leaves_its_process_as_it_is() {
         assert_eq!(std::fs::read_dir(&*dir).unwrap().count(), 1);
         return assert_eq!(std::fs::read(dir.join("dump.rdb")).unwrap(), b"not ours");
     }
+    nodes_that_have_stopped_leave_no_descriptor().await;
     starts_that_run_out_of_descriptors_leave_no_thread().await;
     let limits = || std::fs::read_to_string("/proc/self/limits").unwrap();
     let (before, node) = (limits(), builder().start().await.unwrap());
@@ -51,6 +52,18 @@ async fn a_node_leaves_its_process_as_it_is() {
     // The kit reserves its ports with one more. The kernel's table may skip a line while other tests change it.
     eventually("it has no cluster port", async || tcp_sockets() == 2).await;
     assert_ne!(limits(), before);
+}
+
+/// A worker's descriptors are closed only once the node's state is freed.
+async fn nodes_that_have_stopped_leave_no_descriptor() {
+    let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
+    let run = async || builder().workers(2).start().await.unwrap().shutdown().await.unwrap();
+    run().await;
+    let before = descriptors();
+    for _ in 0..5 {
+        run().await;
+    }
+    eventually("they are closed", async || descriptors() <= before).await;
 }
 
 /// A start that fails halfway must end its workers.
