@@ -237,7 +237,9 @@ fn a_key_that_expires_in_a_transaction_that_is_rolled_back_leaves_the_replica() 
 
         pair.own(&pair.primary, |own| own.detach(2));
         pair.own(&pair.primary, |own| own.role = role);
+        let before = pair.own(&pair.primary, |own| own.sequence);
         pair.primary.keyspace.enter(pair.number).roll_back();
+        assert_eq!(pair.own(&pair.primary, |own| own.sequence) > before, role == Role::Promoting);
         pair.own(&pair.primary, |own| own.role = Role::Primary);
         assert_ne!(entries(&pair.replica), entries(&pair.primary));
         pair.catch_up(false);

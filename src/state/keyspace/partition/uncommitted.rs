@@ -439,6 +439,15 @@ impl Partition {
             let moved = uncommitted.log.iter().filter(|undo| matches!(undo, Undo::Moved(..)));
             uncommitted.expired.extend(moved.filter_map(Undo::key).map(|(db, key)| (db, Box::from(key))));
         }
+        for undo in uncommitted.log.iter().rev() {
+            if let Undo::Swap(a, b) = *undo {
+                let swapped = uncommitted.expired.iter().filter(|(db, _)| [a, b].contains(db));
+                let swapped = Vec::from_iter(swapped.map(|(db, key)| (a + b - db, key.clone())));
+                uncommitted.expired.extend(swapped);
+                uncommitted.expired.sort_unstable();
+                uncommitted.expired.dedup();
+            }
+        }
         let lacking = Vec::from_iter(uncommitted.expired.iter().map(|(db, key)| (*db, key.to_vec())));
         let now_ms = unix_ms();
         let mut undone: HashSet<u32> =
@@ -460,8 +469,11 @@ impl Partition {
         own.effects().clear();
         // A primary that has lost a stream is promoted again, and keeps its claims meanwhile.
         if matches!(own.role, Role::Primary | Role::Promoting) && !lacking.is_empty() {
+            // Its replicas are detached then, and must not seem to have its last entry.
+            own.is_recording = own.role == Role::Promoting;
             self.note_states_of(&lacking);
             self.tell_copies(uncommitted.number);
+            self.replication.iter_mut().for_each(|own| own.is_recording = false);
         } else {
             lacking.iter().for_each(|(db, key)| own.remember(*db, key));
         }
