@@ -94,6 +94,7 @@ async fn make(net: &Net, db: usize, prefix: &[u8]) -> Result<(), Refusal> {
         return Err("a scan would have to begin once more".into());
     }
     let add = |table: &mut Regions| {
+        may_move(state, db)?;
         check_can_add(state, table, db, prefix)?;
         absorb_nested(table, db, prefix);
         table.add(Region::new(db, prefix, home, true));

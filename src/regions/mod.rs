@@ -359,5 +359,8 @@ async fn measure_once(
 
 /// A prefix as the log shows it.
 fn describe(net: &Net, db: usize, prefix: &[u8]) -> String {
+    if prefix.is_empty() {
+        return format!("the region that keeps all of database {db} on one node");
+    }
     net.worker().state.config.for_log(&format!("the region \"{}\" of database {db}", prefix.escape_ascii()))
 }

@@ -192,7 +192,7 @@ async fn check(net: &Net, region: &Region, seen: &Seen) -> u64 {
     let room = seen.room.unwrap_or(max_bytes);
     let allowed = room.saturating_sub(seen.bytes).max(room / GROWTH_DIVISOR);
     let why = match *seen {
-        _ if !state.makes_regions() => "automatic regions are off",
+        _ if !state.makes_regions() => "automatic regions have been off",
         _ if prefix.is_empty() && are_clients_routed(&state.cluster.map()) => ROUTED,
         Seen { bytes, .. } if bytes > max_bytes => "it has grown beyond region-max-size",
         Seen { bytes, .. } if bytes > room => FULL,

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 
-use shoal_testkit::resp::Client;
-
 use crate::contender::{self, Contender, Kind, RIVALS, SERVER_CORE};
 use crate::forwarded::judged;
 use crate::load::{Keys, Load};
@@ -232,12 +230,6 @@ pub fn fill(addr: SocketAddr, workload: &Workload) -> Result<(), Failure> {
         let mut load = Load::connect(addr, CONNECTIONS)?;
         for _ in 0..times {
             load.run(&filling, 0, each)?;
-        }
-    }
-    for line in workload.setup {
-        let reply = Client::connect(addr)?.line(line)?;
-        if reply.is_error() {
-            return Err(format!("{line}: {reply}").into());
         }
     }
     Ok(())

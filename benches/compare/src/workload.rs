@@ -77,8 +77,6 @@ pub struct Workload {
     pub quick: bool,
     /// The requests sent for each key beforehand.
     pub fill: &'static [Fill],
-    /// The requests sent once after those.
-    pub setup: &'static [&'static str],
     /// How many batches a connection sends in one turn, if they take unusually long.
     pub batches: Option<usize>,
     /// Whether the keys are deleted and filled again before every round.
@@ -104,7 +102,6 @@ pub const RESP: Workload = Workload {
     rival_bound: None,
     quick: false,
     fill: &[],
-    setup: &[],
     batches: None,
     changes: false,
     memory_mb: None,

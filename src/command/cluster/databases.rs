@@ -19,6 +19,9 @@ pub(super) fn describe(state: &State, map: &Metadata, text: &mut String) {
     for db in named.iter().copied() {
         *text += &format!("database {db} {}\n", place(state, map, &table, db));
     }
+    if state.makes_regions() && Spreading::databases(map).next().is_some() {
+        *text += "these reasons are those of the last decision; requests that span partitions bring a new one in about 20 minutes at most\n";
+    }
     let others = if named.is_empty() { "all databases" } else { "all other databases" };
     *text += &format!("{others} are spread: {}\n", usual_reason(state));
 }

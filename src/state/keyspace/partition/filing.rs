@@ -19,6 +19,9 @@ use std::ops::Range;
 const SLICE_ENTRIES: u64 = 4096;
 const SLICE_BYTES: usize = 1 << 20;
 
+/// A key is hot after so many writes. One request of an application often has several.
+const HOT_WRITES: u16 = 16;
+
 /// What a partition is filed under if its keys may be anywhere. No table has this version.
 pub(crate) const UNFILED: u64 = 1;
 
@@ -30,8 +33,8 @@ pub(crate) struct Filing {
     /// Its stamp in this node's table.
     pub(crate) wanted: u64,
     counters: Vec<Counter>,
-    /// The hashes of some keys that were written lately in gathered databases.
-    written: Cell<[u16; 8]>,
+    /// The hashes of the keys that were written last in gathered databases, the latest first, each with its number of writes.
+    written: Cell<[(u16, u16); 8]>,
 }
 
 /// Counts the requests that have run here for the keys with a prefix.
@@ -134,16 +137,16 @@ impl Partition {
         self.filing.counters.iter().any(|it| it.is_automatic && it.db == db && it.prefix.is_empty())
     }
 
-    /// Notes a write of `key` in such a database, and returns whether that is one of the last few keys that were written.
+    /// Notes a write of `key` in such a database, and returns whether it has had many, with few other keys in between.
     pub(crate) fn is_rewritten(&self, key: &[u8]) -> bool {
         let (mut written, h) = (self.filing.written.get(), hash(key) as u16);
-        let is_known = written.contains(&h);
-        if !is_known {
-            written.rotate_right(1);
-            written[0] = h;
-            self.filing.written.set(written);
-        }
-        is_known
+        let at = written.iter().position(|(other, _)| *other == h);
+        let writes = at.map_or(1, |at| written[at].1.saturating_add(1));
+        let end = at.unwrap_or(written.len() - 1);
+        written[..=end].rotate_right(1);
+        written[0] = (h, writes);
+        self.filing.written.set(written);
+        writes >= HOT_WRITES
     }
 
     /// Counts a request whose first key is `key`. For `is_atomic`, see [`Requests`].
@@ -224,5 +227,22 @@ impl Leaving {
         }
         self.bytes += (arrivals.0.len() - before) as u64;
         self.keys += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_is_hot_among_its_jobs_but_a_counter_that_gets_a_ttl_is_not() {
+        let partition = Partition::new(1);
+        let is_hot = |key: &str| partition.is_rewritten(key.as_bytes());
+        let turns = Vec::from_iter(
+            (0..100)
+                .map(|n| ["queue".into(), format!("job:{n}"), format!("job:{n}")].map(|key| is_hot(&key))),
+        );
+        assert!(turns[20..].iter().all(|[queue, ..]| *queue));
+        assert!(turns.iter().filter(|[_, first, second]| *first || *second).count() < 2);
     }
 }
