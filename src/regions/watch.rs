@@ -8,9 +8,11 @@ use crate::cluster::spreading::Spreading;
 use crate::state::State;
 use crate::state::keyspace::partition::{PartitionSet, Requests};
 use crate::transaction::{Net, within};
+use futures_util::future::select;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The time between two checks of this node's regions, unless its memory grows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,7 +53,7 @@ impl Load {
             ns: state.cluster.now_ns(),
             requests,
             commands: state.stats.commands_processed() + state.stats.sum(|worker| &worker.reported),
-            busy_ns: state.stats.busy_ns(Instant::now()),
+            busy_ns: state.stats.busy_ns(),
         })
     }
 
@@ -141,13 +143,9 @@ pub(super) async fn run(net: Net) {
             }
             due_ns = now_ns + CHECK_INTERVAL.as_nanos() as u64;
         }
-        let news = async {
-            tokio::select! {
-                biased;
-                () = state.cluster.newer(map.version) => {}
-                () = state.regions.growth.alarms.wait_for(|now| now != alarms) => {}
-            }
-        };
+        let alarm = pin!(state.regions.growth.alarms.wait_for(|now| now != alarms));
+        let new_map = pin!(state.cluster.newer(map.version));
+        let news = select(new_map, alarm);
         within(&net, Duration::from_nanos(due_ns.saturating_sub(state.cluster.now_ns())), news).await;
     }
 }

@@ -297,12 +297,11 @@ impl Stats {
         self.workers().map(|worker| worker.processed()).sum()
     }
 
-    /// For how long its workers have had something to do until `now`, in ns. A worker that is never idle ends no cycle.
-    pub(crate) fn busy_ns(&self, now: Instant) -> u64 {
+    /// For how long its workers have had something to do, in ns. A worker that is never idle ends no cycle.
+    pub(crate) fn busy_ns(&self) -> u64 {
         let busy_ns = |rounds: &Rounds| {
             let began = rounds.began.lock();
-            rounds.nanos.get()
-                + began.map_or(0, |(at, _)| now.saturating_duration_since(at).as_nanos() as u64)
+            rounds.nanos.get() + began.map_or(0, |(at, _)| at.elapsed().as_nanos() as u64)
         };
         self.workers().map(|worker| busy_ns(&worker.rounds)).sum()
     }
