@@ -214,6 +214,8 @@ pub(super) struct Member {
     needs_memory: bool,
     /// Whether any of its steps has written. A pause then refuses the later ones too, and so the vote.
     writes: bool,
+    /// Whether it has turned a step down, and so has not voted. It may serve nothing for long, so an abort does not insist on its answer.
+    has_declined: bool,
     /// The results that have arrived and were not taken yet, by the index of their [`Slot`].
     outputs: BTreeMap<usize, Output>,
     /// How many results there will have been once the queued work is done.

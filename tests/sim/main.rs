@@ -3,10 +3,12 @@
 //! is partitioned. Each test has its own clients; one has an operator instead of faults.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
-//! events before a failure. The properties that must hold are in `checks.rs`, and at the head of each kind of client's file.
+//! events before a failure, and `SHOAL_SIM_EVENTS=n` fails at the nth event, which shows what a slow seed is doing.
+//! The properties that must hold are in `checks.rs`, and at the head of each kind of client's file.
 
 #![cfg(target_os = "linux")]
 
+mod aborts;
 mod ambushes;
 mod bulk;
 mod catching_up;

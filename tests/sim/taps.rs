@@ -200,6 +200,9 @@ fn ask_arrives(w: &mut World, at: usize, conn: ConnId, mut frame: Frame) -> Opti
     if w.setting.planted.is_some() {
         frame.payload = postcard::to_vec(&planted::misread(w, at, ask.clone())).expect("a message").into();
     }
+    if w.declining.as_mut().is_some_and(|declining| declining.takes(at, &ask)) {
+        frame.payload = postcard::to_vec(&Ask::Unused0).expect("a message").into();
+    }
     tap(w, at, conn).received.insert(frame.id, Received::Ask(Box::new(ask.clone())));
     let delay = ambushes::delay(w, at, &ask);
     if delay == 0 {

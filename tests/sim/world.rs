@@ -4,6 +4,7 @@
 //! process is paused, and discarded once the process has ended. Tasks for the same time run in the order in
 //! which they were added, so a seed always gives the same run.
 
+use crate::aborts::Declining;
 use crate::ambushes::{Ambushes, Plan};
 use crate::catching_up::CatchUps;
 use crate::checks::Checks;
@@ -204,6 +205,8 @@ impl Trace {
             self.tail.pop_front();
         }
         self.tail.push_back(line);
+        static LAST: LazyLock<Option<u64>> = LazyLock::new(|| crate::number("SHOAL_SIM_EVENTS"));
+        assert!(Some(self.lines) != *LAST, "stopped by SHOAL_SIM_EVENTS");
     }
 
     pub fn tail(&self) -> String {
@@ -257,6 +260,7 @@ pub struct World {
     pub checks: Checks,
     pub catch_ups: CatchUps,
     pub ambushes: Ambushes,
+    pub declining: Option<Declining>,
     /// The ways that requests have taken.
     pub ways: BTreeSet<Way>,
     /// Faults occur until this is cleared.
@@ -286,6 +290,7 @@ impl World {
             checks: Checks::new(setting.partitions),
             catch_ups: CatchUps::default(),
             ambushes: Ambushes::default(),
+            declining: None,
             ways: BTreeSet::new(),
             trouble: true,
             slowness: 1,

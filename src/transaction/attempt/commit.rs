@@ -13,7 +13,7 @@ use crate::state::keyspace::partition::PartitionSet;
 use crate::state::transaction::{Affected, Answer, Ask, Ballot, End, Record, Stepped};
 use crate::transaction::outcome::{self, Retries, Statuses, Verdict};
 use crate::transaction::{ANSWER_TIMEOUT, Task, UPSTREAM_TIMEOUT, ask, begin_now, forgetting, within};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
@@ -232,25 +232,27 @@ impl Attempt {
         if phase == Phase::Closed || self.nodes.is_empty() {
             return None;
         }
-        let shares = Vec::from_iter(self.nodes.iter().map(|(node, member)| (*node, member.partitions)));
+        let (mut voters, mut others) = (PartitionSet::default(), Vec::new());
+        for (node, member) in self.nodes.iter() {
+            if phase == Phase::Failed && !member.has_declined {
+                voters.extend(&member.partitions);
+            } else {
+                others.push((*node, member.partitions));
+            }
+        }
         let net = Rc::clone(self.net());
         let id = self.id;
         let running = self.running.clone();
         Some(Box::pin(async move {
-            if phase == Phase::Failed {
-                outcome::finish(&net, id, shares.iter().flat_map(|(_, share)| share.iter()).collect(), false)
-                    .await;
-            } else {
-                // A participant that misses this asks whether the transaction still runs.
-                let release = |(node, share): (NodeId, PartitionSet)| {
-                    within(
-                        &net,
-                        ANSWER_TIMEOUT,
-                        ask(&net, node, Ask::Release { id, partitions: share.iter().collect() }),
-                    )
-                };
-                join_all(shares.into_iter().map(release)).await;
-            }
+            // A participant that misses this asks whether the transaction still runs.
+            let release = |(node, share): (NodeId, PartitionSet)| {
+                within(
+                    &net,
+                    ANSWER_TIMEOUT,
+                    ask(&net, node, Ask::Release { id, partitions: share.iter().collect() }),
+                )
+            };
+            join(outcome::finish(&net, id, voters, false), join_all(others.into_iter().map(release))).await;
             drop(running);
         }))
     }

@@ -220,6 +220,10 @@ impl Attempt {
             Answer::Changed => return Err(Abort::Changed),
             Answer::ChangesTooLarge => return Err(Abort::ChangesTooLarge),
             Answer::RepliesTooLarge => return Err(Abort::RepliesTooLarge),
+            Answer::Elsewhere | Answer::Refused => {
+                self.enlisted(node).has_declined = true;
+                return Err(Abort::Unserved);
+            }
             _ => return Err(Abort::Unserved),
         };
         if refusal == Abort::NoMemory {
