@@ -186,6 +186,19 @@ impl Cluster {
         .await
     }
 
+    /// Has a new `change` committed, by whichever node leads. On a busy machine, one election may follow another.
+    async fn agree(&self, change: Change) {
+        let mut may_have_happened = false;
+        loop {
+            match self.leader().await.propose(change.clone()).await {
+                Err(ProposeError::NotLeader { .. }) => tokio::task::yield_now().await,
+                Err(ProposeError::Unknown(_)) => may_have_happened = true,
+                Ok(Outcome::Unchanged) if may_have_happened => return,
+                outcome => return assert_eq!(outcome, Ok(Outcome::Changed)),
+            }
+        }
+    }
+
     /// Stops a node without notice.
     async fn kill(&self, id: NodeId) {
         let node = {
@@ -228,7 +241,8 @@ fn three_nodes_agree_and_a_killed_leader_is_replaced_with_nothing_lost() {
             let took = begun.elapsed();
             println!("a new leader after {took:?}");
             assert_ne!(next.me(), old);
-            assert_eq!(next.propose(Change::Copies(31 + round)).await, Ok(Outcome::Changed));
+            cluster.agree(Change::Copies(31 + round)).await;
+            copies(&next, 31 + round).await;
             assert_eq!(next.metadata().borrow().members.len(), 2);
             let back = cluster.open(old).await.unwrap();
             copies(&back, 31 + round).await;

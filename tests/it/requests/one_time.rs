@@ -11,7 +11,7 @@ use shoal_testkit::resp::Client;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const DIRECTIVES: [&str; 5] = ["--workers", "1", LONGEST_LEASE, "--region-auto", "no"];
 
@@ -135,24 +135,26 @@ fn busy_keys_expire_together() {
 
 #[test]
 fn a_wait_for_locks_shortens_no_ttl() {
-    let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::ZERO)), &DIRECTIVES);
+    let directives = [&DIRECTIVES[..], &["--busy-reply-threshold", "600000"]].concat();
+    let cluster = distant(&[(); 3].map(|()| Speed::new(Duration::ZERO)), &directives);
     let keys = [1, 2].map(|at| key_at(&cluster.nodes[at], "awaited"));
     let (mut holder, mut client, mut subscriber) =
         (cluster.nodes[2].connect(), cluster.nodes[0].connect(), cluster.nodes[2].connect());
-    // It returns the time at which it lets go of its key.
+    // TIME stands still in a script, so this holds its key for a second of CPU time.
     let hold = "redis.call('SET', ARGV[1], 0) assert(redis.call('GET', ARGV[1])) \
-        local function ms() local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000) end \
-        local last = ms() + 1000 while ms() < last do end return last";
+        local last = os.clock() + 1 while os.clock() < last do end return 1";
     pipeline(&mut subscriber, ["MONITOR"]);
+    let sent_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
     holder.send(&["EVAL", hold, "0", &keys[1]]).expect("sent");
     let mut lines = std::iter::repeat_with(|| subscriber.recv().expect("a line").to_string());
     lines.find(|line| line.contains("lua]") && line.contains("GET"));
     drop(subscriber);
-    in_multi(&mut client, "SET # 1 PX 600000", &keys);
-    let released_ms = holder.recv().expect("a reply").int().expect("a time");
+    let stored = in_multi(&mut client, "SET # 1 PX 600000", &keys);
+    assert_eq!(stored.items().len(), keys.len(), "{stored}");
+    assert_eq!(holder.recv().expect("a reply").int(), Some(1));
     let expiries = distinct(&in_multi(&mut client, "PEXPIRETIME #", &keys));
     assert!(
-        expiries.len() == 1 && expiries.iter().all(|ms| ms - 600_000 > released_ms - 100),
-        "{expiries:?} {released_ms}"
+        expiries.len() == 1 && expiries.iter().all(|ms| ms - 600_000 > sent_ms + 800),
+        "{expiries:?} {sent_ms}"
     );
 }

@@ -9,9 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 fn all_nodes_restart_from_their_files() {
     run(async {
         let (cluster, nodes) = Cluster::of(3).await;
-        assert_eq!(nodes[0].propose(Change::Copies(3)).await, Ok(Outcome::Changed));
-        assert_eq!(nodes[0].propose(Change::Copies(4)).await, Ok(Outcome::Changed));
-        drop(nodes);
+        cluster.agree(Change::Copies(3)).await;
+        cluster.agree(Change::Copies(4)).await;
+        for node in nodes {
+            copies(&node, 4).await;
+        }
         for id in 1..=3 {
             cluster.kill(id).await;
             assert_eq!(
@@ -24,10 +26,8 @@ fn all_nodes_restart_from_their_files() {
             // A node's knowledge of what is committed may be one step behind.
             assert!(node.metadata().borrow().copies >= 2);
         }
-        let leader = cluster.leader().await;
-        leader.confirm_quorum().await.unwrap();
-        copies(&leader, 4).await;
-        assert_eq!(leader.propose(Change::Copies(5)).await, Ok(Outcome::Changed));
+        copies(&cluster.leader().await, 4).await;
+        cluster.agree(Change::Copies(5)).await;
     });
 }
 

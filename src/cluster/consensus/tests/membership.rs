@@ -78,7 +78,7 @@ fn a_change_of_the_voters_that_was_left_half_done_is_ended() {
             status.wait_for(is_done).await.unwrap();
         }
         cluster.kill(1).await;
-        assert_eq!(cluster.leader().await.propose(Change::Copies(3)).await, Ok(Outcome::Changed));
+        cluster.agree(Change::Copies(3)).await;
     });
 }
 

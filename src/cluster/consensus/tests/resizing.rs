@@ -196,6 +196,6 @@ fn a_leader_that_dies_while_it_hands_over_the_only_vote_completes_that() {
         cluster.open(1).await.unwrap();
         other.status().wait_for(|status| !status.is_joint).await.unwrap();
         cluster.kill(1).await;
-        assert_eq!(cluster.leader().await.propose(Change::Copies(3)).await, Ok(Outcome::Changed));
+        cluster.agree(Change::Copies(3)).await;
     });
 }
