@@ -1,6 +1,6 @@
 //! Dissolves an automatic region when it is too large, too busy, idle, or used as a cache. The primary of its home decides.
 
-use super::automatic::{are_clients_routed, is_rescanned};
+use super::automatic::{are_clients_routed, enter, is_rescanned};
 use super::{dissolve_automatic, home, may_move, measure_once};
 use crate::cluster::metadata::Metadata;
 use crate::cluster::regions::{Region, Regions};
@@ -47,14 +47,15 @@ struct Load {
 }
 
 impl Load {
-    fn of(state: &State, region: &Region) -> Option<Load> {
-        let requests = state.keyspace.try_enter(region.home())?.requests_for(region.db, &region.prefix);
-        Some(Load {
+    async fn of(net: &Net, region: &Region) -> Load {
+        let state = &*net.worker().state;
+        let requests = enter(net, region.home()).await.requests_for(region.db, &region.prefix);
+        Load {
             ns: state.cluster.now_ns(),
             requests,
             commands: state.stats.commands_processed() + state.stats.sum(|worker| &worker.reported),
             busy_ns: state.stats.busy_ns(),
-        })
+        }
     }
 
     fn since(self, before: Load) -> Load {
@@ -130,7 +131,7 @@ pub(super) async fn run(net: Net) {
             let (used, mut allowed) = (crate::memory::counted(), u64::MAX);
             for region in watched {
                 let seen = seen.entry((region.db, region.prefix.clone())).or_default();
-                seen.note(Load::of(state, region), region.prefix.is_empty(), state.cluster.now_ns());
+                seen.note(Load::of(&net, region).await, region.prefix.is_empty());
                 if measures {
                     measure(&net, region, seen, has_grown).await;
                 }
@@ -210,22 +211,21 @@ async fn check(net: &Net, region: &Region, seen: &Seen) -> u64 {
 }
 
 impl Seen {
-    /// Takes in the `load` at `now_ns` of a region that `is_whole`, or has a prefix. It is `None` if the home is in use.
-    fn note(&mut self, load: Option<Load>, is_whole: bool, now_ns: u64) {
-        let Some((before, now)) = self.load.zip(load) else {
-            self.load = self.load.or(load);
-            self.used_ns = now_ns;
+    /// Takes in the `load` of a region that `is_whole`, or has a prefix.
+    fn note(&mut self, load: Load, is_whole: bool) {
+        let Some(before) = self.load else {
+            (self.load, self.used_ns) = (Some(load), load.ns);
             return;
         };
-        let lately = now.since(before);
+        let lately = load.since(before);
         if lately.requests.all > 0 {
-            self.used_ns = now_ns;
+            self.used_ns = load.ns;
         }
         // A check that memory has brought forward sees too short a time.
         if lately.ns >= CHECK_INTERVAL.as_nanos() as u64 * 9 / 10 {
             let is_better_spread = if is_whole { lately.is_too_busy() } else { lately.is_cache_traffic() };
             self.strikes = if is_better_spread { self.strikes + 1 } else { 0 };
-            (self.load, self.rate) = (load, lately.per_s());
+            (self.load, self.rate) = (Some(load), lately.per_s());
         }
     }
 }

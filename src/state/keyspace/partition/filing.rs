@@ -21,6 +21,8 @@ const SLICE_BYTES: usize = 1 << 20;
 
 /// A key is hot after so many writes. One request of an application often has several.
 const HOT_WRITES: u16 = 16;
+/// A key's lead grows no further, so that it soon makes room once it is no longer written.
+const MAX_LEAD: u16 = 64;
 
 /// What a partition is filed under if its keys may be anywhere. No table has this version.
 pub(crate) const UNFILED: u64 = 1;
@@ -33,7 +35,7 @@ pub(crate) struct Filing {
     /// Its stamp in this node's table.
     pub(crate) wanted: u64,
     counters: Vec<Counter>,
-    /// The hashes of the keys that were written last in gathered databases, the latest first, each with its number of writes.
+    /// The hashes of the keys that are written most in gathered databases, each with its lead over the others (Misra and Gries, 1982).
     written: Cell<[(u16, u16); 8]>,
 }
 
@@ -137,16 +139,17 @@ impl Partition {
         self.filing.counters.iter().any(|it| it.is_automatic && it.db == db && it.prefix.is_empty())
     }
 
-    /// Notes a write of `key` in such a database, and returns whether it has had many, with few other keys in between.
+    /// Notes a write of `key` in such a database, and returns whether it has had many, and a good share of all.
     pub(crate) fn is_rewritten(&self, key: &[u8]) -> bool {
         let (mut written, h) = (self.filing.written.get(), hash(key) as u16);
-        let at = written.iter().position(|(other, _)| *other == h);
-        let writes = at.map_or(1, |at| written[at].1.saturating_add(1));
-        let end = at.unwrap_or(written.len() - 1);
-        written[..=end].rotate_right(1);
-        written[0] = (h, writes);
+        let own = written.iter().position(|(other, _)| *other == h);
+        let at = own.or_else(|| written.iter().position(|(_, lead)| *lead == 0));
+        match at {
+            Some(at) => written[at] = (h, MAX_LEAD.min(written[at].1 + 1)),
+            None => written.iter_mut().for_each(|(_, lead)| *lead -= 1),
+        }
         self.filing.written.set(written);
-        writes >= HOT_WRITES
+        at.is_some_and(|at| written[at].1 >= HOT_WRITES)
     }
 
     /// Counts a request whose first key is `key`. For `is_atomic`, see [`Requests`].
@@ -242,7 +245,18 @@ mod tests {
             (0..100)
                 .map(|n| ["queue".into(), format!("job:{n}"), format!("job:{n}")].map(|key| is_hot(&key))),
         );
-        assert!(turns[20..].iter().all(|[queue, ..]| *queue));
+        assert!(turns[30..].iter().all(|[queue, ..]| *queue));
         assert!(turns.iter().filter(|[_, first, second]| *first || *second).count() < 2);
+    }
+
+    #[test]
+    fn queues_are_hot_although_their_writes_come_at_random() {
+        let (partition, mut rng) = (Partition::new(1), fastrand::Rng::with_seed(1));
+        let mut write = |n: usize| {
+            let key = if rng.u8(..10) < 6 { format!("queue:{}", rng.u8(..3)) } else { format!("job:{n}") };
+            partition.is_rewritten(key.as_bytes())
+        };
+        let hot = (0..10_000).filter(|n| write(*n)).count();
+        assert!((5500..6500).contains(&hot), "{hot}");
     }
 }
