@@ -11,7 +11,8 @@ use crate::state::cluster::awaited;
 use crate::state::cluster::gateways::{Presence, Question};
 use crate::state::keyspace::partition::{Partition, PartitionSet, ReadyKeys};
 use crate::state::search::Owner;
-use crate::state::transaction::{Affected, Answer, Ask, Ballot, Stage, Status, Terms, TransactionId};
+use crate::state::transaction::{Affected, Answer, Ask, Ballot, Record, Stage, Status, Terms, TransactionId};
+use crate::transaction::outcome::Statuses;
 use crate::transaction::{ANSWER_TIMEOUT, Net, ask, outcome, refile, within};
 use crate::worker::Worker;
 use std::cell::RefCell;
@@ -158,18 +159,31 @@ async fn conclude(net: &Net, id: TransactionId, decided: PartitionSet, partners:
     let mut records =
         statuses.values().filter(|status| matches!(status, Status::Committed(_))).filter_map(Status::record);
     let may_forget = match records.find(|record| !record.is_decided_elsewhere) {
-        // A commit does not wait for the partners' disks, so a poll follows, which does.
-        Some(record) if outcome::commit(net, id, partners, record, Affected::default()).await.is_some() => {
-            let polled = outcome::poll(net, id, partners).await;
-            polled.len() == partners.iter().count()
-                && !polled.values().any(|status| matches!(status, Status::Voted(_)))
-        }
-        Some(_) => false,
+        Some(record) => have_committed(net, id, partners, record).await,
         None => true,
     };
     if may_forget {
         finish::forget(net, statuses.keys().map(|number| (id, *number)).collect()).await;
     }
+}
+
+/// Whether the disks of all `partners` have the commit of `id`. Those that lack it are told. Those that do not answer are left to the next
+/// sweep, as thousands of decisions may wait for one node.
+async fn have_committed(net: &Net, id: TransactionId, partners: PartitionSet, record: &Record) -> bool {
+    let voted = |statuses: &Statuses| -> PartitionSet {
+        statuses
+            .iter()
+            .filter(|(_, status)| matches!(status, Status::Voted(_)))
+            .map(|(number, _)| *number)
+            .collect()
+    };
+    let mut polled = outcome::poll(net, id, partners).await;
+    if !voted(&polled).is_empty() {
+        outcome::commit(net, id, voted(&polled), record, Affected::default()).await;
+        // Unlike a commit, a poll waits for the disks.
+        polled = outcome::poll(net, id, partners).await;
+    }
+    polled.len() == partners.iter().count() && voted(&polled).is_empty()
 }
 
 async fn ask_coordinator(net: &Net, id: TransactionId) -> Coordinator {
