@@ -349,6 +349,32 @@ fn both_releases_agree_on_the_eviction_policy() {
     }
 }
 
+#[test]
+fn a_small_database_is_gathered_once_the_previous_release_is_gone() {
+    let Some(previous) = previous() else { return };
+    let (seats, mut cluster) =
+        mixed([Path::new(BINARY), &previous, Path::new(BINARY)], &["--loglevel", "debug"]);
+    let (mut client, mut jobs) = (cluster.nodes[0].connect(), 0);
+    let mut work = || {
+        let replies =
+            pipeline(&mut client, ["MULTI", "SADD queues mail", "INCR processed", "EXEC"].repeat(20));
+        assert_eq!(replies.iter().find(|reply| reply.starts_with('-')), None);
+        jobs += 20;
+    };
+    cluster.await_that("it is turned down", || {
+        (0..10).for_each(|_| work());
+        cluster.logs().contains("is not made: a node of 0.4.0")
+    });
+    signal(&cluster.nodes[1], "TERM");
+    assert!(cluster.nodes[1].wait(SETTLES).expect("the node stops").success());
+    cluster.nodes[1] = seats[1].start_with(Path::new(BINARY), &seats[0], &[]);
+    cluster.await_that("it is gathered", || {
+        (0..10).for_each(|_| work());
+        cluster.status().contains("database 0 lies on node")
+    });
+    assert_eq!(number(&cluster.nodes[1].connect().line("GET processed").expect("a reply")), jobs);
+}
+
 /// Every further command of a script had the partitions of the older node swapped or flushed once more.
 #[test]
 fn a_script_swaps_and_flushes_the_keys_of_an_older_node_once() {
@@ -367,6 +393,8 @@ fn a_script_swaps_and_flushes_the_keys_of_an_older_node_once() {
         ("DBSIZE".into(), ":30"),
         (format!("EVAL \"redis.call('flushdb') {fill} return redis.call('dbsize')\" 0"), ":30"),
         ("DBSIZE".into(), ":30"),
+        ("EVAL \"return redis.call('del', unpack(redis.call('keys', 'k1?')))\" 0".into(), ":10"),
+        ("DBSIZE".into(), ":20"),
     ] {
         assert_eq!(client.line(&line).expect("a reply").to_string(), reply, "{line}");
     }

@@ -2,6 +2,7 @@
 
 use shoal_testkit::resp::Client;
 use shoal_testkit::{Server, Value};
+use std::time::{Duration, Instant};
 
 use super::traffic;
 use crate::harness::cluster::{Cluster, key_at};
@@ -124,6 +125,29 @@ fn check_cheap(cluster: &Cluster, twins: &mut Twins, way: Way, line: &str, prepa
         assert!(counts.len() < 3, "{line} ({way:?}) has moved {counts:?} bytes");
         prepare(twins);
         counts.push(traffic(cluster, || assert!(!twins.run(1, way, line).is_error(), "{line}")).bytes);
+    }
+}
+
+#[test]
+fn a_read_of_many_partitions_removes_their_expired_keys_there() {
+    let (cluster, _lone, mut twins) = start();
+    twins.run(0, Way::Alone, "DEBUG SET-ACTIVE-EXPIRE 0");
+    let all = |prefix: &str| Vec::from_iter((0..40).map(|id| format!("{prefix}{id}"))).join(" ");
+    twins.run(0, Way::Alone, &format!("RPUSH A {}", all("")));
+    for id in 0..40 {
+        twins.run(0, Way::Alone, &format!("HSET item{id} price {} name n{id}", id * 7 % 40));
+        twins.run(0, Way::Alone, &format!("PFADD seen{id} {id} all"));
+    }
+    let lines = ["SORT A BY item*->price GET item*->name".into(), format!("PFCOUNT {}", all("seen"))];
+    for (id, way) in WAYS.into_iter().enumerate() {
+        lines.iter().for_each(|line| drop(twins.run(1, way, line)));
+        for key in [format!("item{id}"), format!("seen{id}")] {
+            twins.run(0, Way::Alone, &format!("PEXPIRE {key} 1"));
+        }
+        let written = Instant::now();
+        cluster.await_that("they have expired", || written.elapsed() > Duration::from_millis(50));
+        lines.iter().for_each(|line| drop(twins.run(1, way, line)));
+        assert_eq!(twins.run(2, Way::Alone, "DBSIZE").int(), Some(79 - 2 * id as i64));
     }
 }
 
