@@ -4,7 +4,8 @@
 //! Work is queued for each node and sent once somebody needs a result, or at the commit. So a transaction costs a few
 //! messages for each node, however many commands it has.
 //!
-//! Invariant: an attempt that is dropped before its commit releases everything, and has changed nothing.
+//! Invariants: an attempt that is dropped before its commit releases everything, and has changed nothing. One of whose steps has failed
+//! is never committed, as other nodes may have done their part of the same command.
 
 mod commit;
 mod copies;
@@ -14,6 +15,7 @@ mod mirror;
 mod operands;
 mod ordered;
 mod postponed;
+mod readers;
 mod refile;
 mod steps;
 mod submit;
@@ -29,6 +31,7 @@ pub(super) use submit::{Pending, Reply, Request};
 use super::Net;
 use super::messages::Messages;
 use crate::cluster::metadata::NodeId;
+use crate::engine::error::CmdError;
 use crate::engine::place::rounds::Changes;
 use crate::engine::place::used::UsedKeys;
 use crate::ordered::VecMap;
@@ -79,6 +82,8 @@ pub(super) enum Abort {
     Unsaved,
     /// Warm mode cannot provide a key.
     Unfetched(crate::state::warm::Refusal),
+    /// A write has failed after some nodes have done their part of it: see [`Attempt::failure`].
+    HalfDone,
     /// A script that has exceeded its time limit holds a key.
     Slow,
 }
@@ -151,6 +156,8 @@ pub(super) struct Attempt {
     pub(crate) misses: u64,
     /// Set if a blocking command has found nothing.
     pub(crate) would_wait: Option<OwnedArgs>,
+    /// The error of the write that is [half done](Abort::HalfDone).
+    pub(crate) failure: Option<CmdError>,
     /// The libraries whose state its functions may change.
     pub(crate) loans: Loans,
     fetched: FetchedCopies,
@@ -181,6 +188,8 @@ pub(super) struct Attempt {
     pub(crate) messages: Messages,
     /// Whether the attempt has changed search indexes, so that it must vote even if no key has changed.
     has_changed_indexes: bool,
+    /// Whether it has a command such as FLUSHDB, which must commit even in the partitions that it leaves unchanged.
+    changes_whole: bool,
     /// Whether the attempt moves the keys of regions (`refile.rs`).
     refiles: bool,
     /// `None` if another attempt coordinates the transaction.
@@ -274,6 +283,7 @@ impl Attempt {
             hits: 0,
             misses: 0,
             would_wait: None,
+            failure: None,
             loans: Loans::default(),
             fetched: FetchedCopies::default(),
             postponed_replies: Vec::new(),
@@ -290,6 +300,7 @@ impl Attempt {
             used: UsedKeys::default(),
             messages: Messages::default(),
             has_changed_indexes: false,
+            changes_whole: false,
             refiles: false,
             running: None,
             origin,
@@ -409,6 +420,16 @@ impl Attempt {
     /// Whether the attempt holds a lock or a function library, so that others may be waiting for it.
     pub(super) fn holds_anything(&self) -> bool {
         !self.loans.is_empty() || self.nodes.values().any(|member| !member.held.is_empty())
+    }
+
+    /// The partitions that it has changed, or that its queued work may change.
+    fn changed(&self) -> PartitionSet {
+        let mut all = PartitionSet::default();
+        for member in self.nodes.values() {
+            all.extend(&member.changed);
+            all.extend(&member.changing);
+        }
+        all
     }
 
     /// Whether `partition` is enlisted on this very node.

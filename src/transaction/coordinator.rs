@@ -219,6 +219,7 @@ impl<'a> Coordinator<'a> {
                     | Abort::ChangesTooLarge
                     | Abort::RepliesTooLarge
                     | Abort::Unsaved
+                    | Abort::HalfDone
                     | Abort::Unfetched(_)
             ) && let Some(release) = attempt.abort()
             {
@@ -226,6 +227,7 @@ impl<'a> Coordinator<'a> {
             }
             let has_shared_rounds = attempt.has_shared_rounds;
             let was_ordered = attempt.way == Way::Ordered;
+            let failure = attempt.failure.take();
             drop(attempt);
             let has_awaited_memory = self.origin.renew_memory(self.connection).await;
             match abort {
@@ -251,13 +253,19 @@ impl<'a> Coordinator<'a> {
                 Abort::LookedAhead => net.sleep(Duration::ZERO).await,
                 Abort::Unforeseen => self.foresight.expect_less(),
                 Abort::NoMemory if has_shared_rounds => self.may_postpone = false,
+                // One command at a time takes less memory.
                 Abort::NoMemory if self.foresight.queues() && has_scripts(request) => {
                     self.foresight.expect_less()
+                }
+                // Other nodes may have done their part of the refused command, so a script cannot go on. It runs again as on a full server.
+                Abort::NoMemory if !self.requester.script_oom && has_scripts(request) => {
+                    self.requester.script_oom = true;
                 }
                 Abort::NoMemory => {
                     return self.refuse(request, &error::out_of_memory(&net.worker().state, db));
                 }
                 Abort::Unfetched(why) => return self.refuse(request, &why.into()),
+                Abort::HalfDone => return self.refuse(request, &failure.expect("the attempt has kept it")),
                 Abort::Unsaved => return self.refuse(request, &UNSAVED),
                 Abort::Slow => return self.refuse(request, &script_run::busy_elsewhere()),
                 Abort::Unserved if self.is_overdue || self.client.shared.has_given_up() => {
@@ -470,7 +478,7 @@ impl<'a> Coordinator<'a> {
         let mut client =
             Box::new(Client::new(Arc::clone(&self.client.shared), Arc::clone(&self.client.user)));
         client.db = self.client.db;
-        client.request.script_oom = self.client.request.script_oom;
+        client.request.script_oom = self.requester.script_oom;
         client.authenticated = true;
         // Acting as a peer keeps the script from being shown to monitors a second time.
         client.caller = client::Caller::Peer(Peer::default());

@@ -13,10 +13,10 @@ use crate::engine::keys::Routed;
 use crate::engine::place::merge::merge;
 use crate::engine::pubsub::Message;
 use crate::engine::record::report::Report;
+use crate::engine::run;
 use crate::engine::run::script_run::{Ended, Remote, RemoteCall};
 use crate::engine::table::Row;
 use crate::engine::table::command::Merge;
-use crate::engine::{error, run};
 use crate::script::stateful::Stateful;
 use crate::state::keyspace::Held;
 use crate::state::keyspace::partition::PartitionSet;
@@ -302,7 +302,6 @@ impl Remote for Scripted {
         if !is_unnoticed {
             foresight.lookahead.forbid();
         }
-        let queues = foresight.queues();
         let request =
             Request { row, args, db, proto, expect, in_script: true, needs_memory, waiting: Waiting::Denied };
         let attempt = &mut *self.attempt.borrow_mut();
@@ -312,15 +311,7 @@ impl Remote for Scripted {
             } else {
                 run_command(attempt, foresight, request).await
             };
-            match run {
-                // The refusal may be for an earlier, queued command. A retry that waits for each reply finds out.
-                Err(Abort::NoMemory) if queues => Err(Abort::Unforeseen),
-                Err(Abort::NoMemory) => {
-                    let error = error::out_of_memory(&attempt.origin.net.worker().state, db);
-                    Ok(Some((error.to_reply(), 0)))
-                }
-                other => other.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos))),
-            }
+            run.map(|reply| reply.map(|reply| (reply.bytes, reply.nanos)))
         };
         self.wait(suspend, reply)
     }

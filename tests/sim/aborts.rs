@@ -45,6 +45,6 @@ fn a_node_that_declines_its_vote_hears_of_each_abort_once() {
     );
     w.run_ms(2000);
     let Declining { steps, ends, .. } = w.declining.take().expect("it was set");
-    assert!(steps > 10 && ends <= steps, "{ends} ends for {steps} steps");
+    assert!(steps > 10 && (steps - 1..=steps).contains(&ends), "{ends} ends for {steps} steps");
     sessions::await_all(&mut w);
 }

@@ -1,7 +1,7 @@
 //! Clients that use several keys in one command. What must hold:
 //!
 //! - Clients append unique elements to *journals*, and read these with GET and MGET. That history is strictly serializable, and keeps
-//!   the order of each pipeline (`tests/it/histories/checker.rs`).
+//!   the order of each pipeline (`tests/it/histories/checker.rs`). Some transactions also read, and lock all partitions by a DBSIZE.
 //! - Other clients set, delete and flush all *twins* together. Whoever reads, counts or lists them finds all or none, with one value.
 //!
 //! Neither holds if all in-sync copies of a partition were lost.
@@ -42,8 +42,11 @@ fn any_reads(w: &mut World, count: usize) -> Vec<Step> {
 /// Appends in a pipeline or a transaction. A single read follows at once, at another node: that shows when the append took effect.
 fn append(w: &mut World, session: Session) {
     let steps = Vec::from_iter((0..w.rng.usize(1..4)).map(|_| any_append(w)));
-    let requests =
-        if w.chance(50) { vec![steps] } else { steps.into_iter().map(|step| vec![step]).collect() };
+    let requests = match w.rng.u32(..5) {
+        0 => vec![[steps, any_reads(w, 3)].concat()],
+        1 | 2 => vec![steps],
+        _ => steps.into_iter().map(|step| vec![step]).collect(),
+    };
     perform(w, session, requests, |w| {
         let Some(session) = sessions::connect(w) else { return sessions::go_on(w, WRITE_PAUSE_MS, append) };
         let steps = any_reads(w, 1);
@@ -66,7 +69,7 @@ fn read(w: &mut World, session: Session) {
     perform(w, session, requests, |w| sessions::go_on(w, READ_PAUSE_MS, read));
 }
 
-/// The commands for `steps`, which either all read or all append.
+/// The commands for `steps`, whose appends come first.
 fn lines_of(w: &World, steps: &[Step]) -> Vec<String> {
     let word = |step: &Step| match step {
         Step::Append { list, element, .. } => format!("APPEND {} {element},", name(w, "journal", *list)),
@@ -77,6 +80,14 @@ fn lines_of(w: &World, steps: &[Step]) -> Vec<String> {
         [Step::Read { .. }] => vec![format!("GET {}", words[0])],
         [Step::Read { .. }, ..] => vec![format!("MGET {}", words.join(" "))],
         [_] => words,
+        [.., Step::Read { .. }] => {
+            let line = |word: String| if word.starts_with("APPEND") { word } else { format!("GET {word}") };
+            ["MULTI".into(), "DBSIZE".into()]
+                .into_iter()
+                .chain(words.into_iter().map(line))
+                .chain(["EXEC".into()])
+                .collect()
+        }
         _ => [vec!["MULTI".into()], words, vec!["EXEC".into()]].concat(),
     }
 }
@@ -97,6 +108,7 @@ fn perform(w: &mut World, session: Session, requests: Vec<Vec<Step>>, then: fn(&
                 Said::Reply(reply) => {
                     let reply = decode(&reply);
                     let values = if steps.len() > 1 { reply.items() } else { std::slice::from_ref(&reply) };
+                    let values = &values[usize::from(lines.iter().any(|line| line == "DBSIZE"))..];
                     assert!(!reply.is_error() && values.len() == steps.len(), "{lines:?}: {reply}");
                     for (step, value) in steps.iter_mut().zip(values) {
                         if let Step::Read { seen, .. } = step {

@@ -22,7 +22,7 @@ pub(crate) const DELAY: Duration = Duration::from_millis(1);
 /// How long a request waits for that in total.
 const TIMEOUT_NS: u64 = 10_000_000_000;
 
-const DISAGREED: CmdError =
+pub(crate) const DISAGREED: CmdError =
     CmdError::new("TRYAGAIN the nodes have not yet agreed on the definition of this index");
 const UNCONFIRMED: CmdError = CmdError::new(
     "UNKNOWN other nodes did not confirm it in time: the indexes may or may not have changed; see CLUSTER STATUS",

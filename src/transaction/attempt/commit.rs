@@ -83,13 +83,21 @@ impl Attempt {
         if self.is_plan_pending && !self.is_optimistic && self.nodes.len() > 1 {
             self.lock_all().await?;
         }
-        let may_change =
-            self.nodes.values().any(|member| !member.changed.is_empty() || !member.changing.is_empty());
-        if !may_change && !self.has_changed_indexes {
+        if self.changed().is_empty() && !self.has_changed_indexes {
             return Ok(self.release().await?);
         }
-        let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: false };
         self.announce(false);
+        if self.has_mostly_read() {
+            // Only the work shows what changes. Even a read may remove keys.
+            Box::pin(self.flush(|_| true)).await?;
+            if self.changed().is_empty() {
+                return Ok(Box::pin(self.release()).await?);
+            }
+            if self.has_mostly_read() {
+                return Box::pin(self.commit_without_readers()).await;
+            }
+        }
+        let ballot = Ballot { partitions: self.locks.partitions(), decider: None, is_ordered: false };
         let silent = self.vote(ballot).await?;
         if !silent.is_empty() {
             Box::pin(self.recover_results(ballot, &silent)).await?;
@@ -105,7 +113,7 @@ impl Attempt {
     }
 
     /// Ends an attempt that has only read.
-    async fn release(&mut self) -> Result<(), Abort> {
+    pub(super) async fn release(&mut self) -> Result<(), Abort> {
         let me = self.state().cluster.me();
         let mut last = self.nodes_where(|node, member| node != me && !member.wanted.is_empty());
         if last.len() == 1 {
@@ -125,7 +133,7 @@ impl Attempt {
     }
 
     /// Asks all nodes to vote; returns those that have not answered.
-    async fn vote(&mut self, ballot: Ballot) -> Result<Vec<NodeId>, Abort> {
+    pub(super) async fn vote(&mut self, ballot: Ballot) -> Result<Vec<NodeId>, Abort> {
         let mut nodes = self.nodes_where(|_, member| !member.partitions.is_empty());
         let mut silent = Vec::new();
         self.phase = Phase::Closed;

@@ -217,34 +217,19 @@ impl Attempt {
             Answer::Unsaved => Abort::Unsaved,
             Answer::Unfetched(why) => Abort::Unfetched(why),
             Answer::Slow => Abort::Slow,
-            Answer::Changed => return Err(Abort::Changed),
-            Answer::ChangesTooLarge => return Err(Abort::ChangesTooLarge),
-            Answer::RepliesTooLarge => return Err(Abort::RepliesTooLarge),
-            Answer::Elsewhere | Answer::Refused => {
-                self.enlisted(node).has_declined = true;
-                return Err(Abort::Unserved);
-            }
+            Answer::Changed => Abort::Changed,
+            Answer::ChangesTooLarge => Abort::ChangesTooLarge,
+            Answer::RepliesTooLarge => Abort::RepliesTooLarge,
+            Answer::Elsewhere | Answer::Refused => Abort::Unserved,
             _ => return Err(Abort::Unserved),
         };
-        if refusal == Abort::NoMemory {
-            self.want_again(node);
-        }
+        self.enlisted(node).has_declined = true;
         Err(refusal)
     }
 
     pub(super) fn note_contended(&self, keys: &[u64]) {
         let cluster = &self.state().cluster;
         cluster.contention.note(keys, cluster.now_ns());
-    }
-
-    /// Makes the next step on `node` ask for all locks there again. A step that was refused for lack of memory has
-    /// taken none, and a script may go on after that error.
-    fn want_again(&mut self, node: NodeId) {
-        if self.way == Way::Delegated {
-            return;
-        }
-        let Some(member) = self.nodes.get_mut(&node) else { return };
-        member.wanted = self.locks.iter().filter(|lock| member.partitions.contains(lock.partition)).collect();
     }
 
     /// Stores the results of a step that `node` has carried out.

@@ -8,14 +8,16 @@ use super::{Abort, Attempt, Shares, Slot, Way};
 use crate::cluster::metadata::NodeId;
 use crate::config::{id, notify};
 use crate::engine::client::Waiting;
+use crate::engine::error::CmdError;
 use crate::engine::place::merge::{self, Scanned};
-use crate::engine::place::rounds::{Conclude, DELAY, Nodes, Rounds};
+use crate::engine::place::rounds::{Conclude, DELAY, DISAGREED, Nodes, Rounds};
 use crate::engine::scan;
 use crate::engine::table::Row;
 use crate::engine::table::command::{Merge, Spread, flag};
 use crate::engine::table::facts::Fact;
 use crate::engine::table::needs::{self, reach};
 use crate::engine::table::spec;
+use crate::engine::table::uses::has_unnamed_keys;
 use crate::state::keyspace::partition::{PartitionSet, partition_of};
 use crate::state::search::Owner;
 use crate::state::transaction::{Call, Expect, Output, Work};
@@ -168,6 +170,7 @@ impl Attempt {
         }
         if request.row.command.may_change() {
             self.messages.note_boundary(partitions);
+            self.changes_whole |= has_unnamed_keys(request.row.command, request.args);
         }
         let resp3 = request.proto == Proto::Resp3;
         let Request { db, in_script, expect, .. } = *request;
@@ -232,7 +235,33 @@ impl Attempt {
         // No node begins unless all can.
         self.lock_all().await?;
         let parts = shares.iter().map(|(node, share)| (*node, *share, request.args.into(), Vec::new()));
-        Ok(self.call_each(request, merge, parts.collect()))
+        if !request.writes() || shares.len() == 1 {
+            return Ok(self.call_each(request, merge, parts.collect()));
+        }
+        // Each node decides for its own keys whether the command is allowed, so a write stands only if they agree.
+        let pending = self.call_each(Request { expect: Expect::Reply, ..request }, merge, parts.collect());
+        self.flush(|node| pending.awaits(node)).await?;
+        let Pending::Split(_, _, slots) = &pending else { unreachable!("a reply is expected") };
+        let errors = Vec::from_iter(slots.iter().filter_map(|(slot, _)| self.error_in(*slot)));
+        match errors.first() {
+            Some(error) if errors.len() < slots.len() => Err(self.fail(error.clone())),
+            _ => Ok(Pending::Ready(self.reply(pending))),
+        }
+    }
+
+    /// The error that has arrived in `slot`, if any.
+    fn error_in(&self, slot: Slot) -> Option<CmdError> {
+        let Output::Reply { bytes, .. } = self.nodes.get(&slot.node)?.outputs.get(&slot.index)? else {
+            return None;
+        };
+        let text = bytes.strip_prefix(b"-")?.trim_ascii_end();
+        Some(CmdError::with(String::from_utf8_lossy(text).into_owned()))
+    }
+
+    /// Ends the attempt with the `error` of a write that is half done.
+    fn fail(&mut self, error: CmdError) -> Abort {
+        self.failure = Some(error);
+        Abort::HalfDone
     }
 
     /// [`Attempt::call_all`] for a command whose reply this node puts together, in as many rounds as that takes
@@ -255,7 +284,12 @@ impl Attempt {
         let reply = rounds.lead(&mut nodes, request.args, answer).await;
         nodes.attempt.has_changed_indexes = changes.owner().is_some();
         origin.changes.set(changes);
-        Ok(Pending::Ready(Reply { bytes: reply?, nanos: nodes.nanos }))
+        let reply = Reply { bytes: reply?, nanos: nodes.nanos };
+        // The nodes have done their part in the first round.
+        if request.writes() && reply.bytes == DISAGREED.to_reply() {
+            return Err(self.fail(DISAGREED));
+        }
+        Ok(Pending::Ready(reply))
     }
 
     /// Queues the `parts` of a split command. Each has its node, partitions and arguments, and the positions of its

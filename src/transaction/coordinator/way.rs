@@ -96,7 +96,7 @@ impl Coordinator<'_> {
     /// part of the client's state.
     fn allows(&self, plan: &Plan, order: &InTurn) -> bool {
         let is_tracked = self.origin.tracker.is_some() && plan.has_reads;
-        let needs_client = self.client.shared.first_db() != 0 || self.client.request.script_oom;
+        let needs_client = self.client.shared.first_db() != 0 || self.requester.script_oom;
         let may_delegate = self.may_copy() && !(plan.has_scripts && needs_client);
         self.may_order && !is_tracked && (order.decider.is_none() || may_delegate)
     }

@@ -1,7 +1,7 @@
 //! The other clients that a transaction affects, and for whom its reply has to wait.
 //!
 //! A client that caches one of its keys must hear of that before anybody can read another. So once all have voted, these keys are
-//! invalidated in a round of their own, while all stay locked. Doing it with the vote would tell of changes that may yet be undone.
+//! invalidated in a round of their own, while all stay locked. Doing it with the vote would tell of changes that are often undone.
 //! An ordered transaction has no such moment, and is refused if it may change a cached key. Only its decider may, as that commits first.
 
 use super::Response;

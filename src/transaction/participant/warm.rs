@@ -2,7 +2,9 @@
 
 use crate::engine::error::CmdError;
 use crate::engine::keys::access::{is_repeatable, visit_keys};
+use crate::engine::place::distributed::is_bulk_write;
 use crate::engine::table;
+use crate::engine::table::command::Command;
 use crate::state::State;
 use crate::state::keyspace::partition::{DbKey, Partition};
 use crate::state::replication::Waits;
@@ -52,15 +54,13 @@ pub(super) fn admit_change(
     Ok(())
 }
 
-/// Fails if a command got `error` because warm mode has stopped writes since [`fetch_for`] admitted it. The whole
-/// transaction is then undone, or its earlier commands would take effect alone.
-pub(super) fn abort_if_stopped(error: &CmdError) -> Result<(), Answer> {
-    for why in [Refusal::Switching, Refusal::FarBehind] {
-        if *error == CmdError::from(why) {
-            return Err(Answer::Unfetched(why));
-        }
-    }
-    Ok(())
+/// Fails if `command` got `error` because warm mode has stopped writes since [`fetch_for`] admitted it. The whole
+/// transaction is then undone, or its earlier commands would take effect alone. So it is if a write that other nodes may share lacks a key.
+pub(super) fn abort_if_refused(command: &Command, error: &CmdError) -> Result<(), Answer> {
+    let stops = [Refusal::Switching, Refusal::FarBehind];
+    let lacks = [Refusal::Silent, Refusal::Denied, Refusal::UnknownType, Refusal::NoRoom];
+    let mut fatal = stops.into_iter().chain(lacks.into_iter().filter(|_| is_bulk_write(command)));
+    fatal.find(|why| *error == CmdError::from(*why)).map_or(Ok(()), |why| Err(Answer::Unfetched(why)))
 }
 
 fn keys_of(step: &Step) -> Vec<(DbKey, Access)> {

@@ -6,6 +6,7 @@ use crate::engine::client::Client;
 use crate::engine::error::{REPLY_TOO_LARGE, TAKES_TOO_MUCH};
 use crate::engine::keys::Routed;
 use crate::engine::keys::tracking::Tracked;
+use crate::engine::place::distributed::is_bulk_write;
 use crate::engine::place::pops;
 use crate::engine::replay::Replayer;
 use crate::engine::run::blocking::behind;
@@ -224,10 +225,15 @@ impl Runner {
         self.stepped.hits += stats.hits.lower_to(hits);
         self.stepped.misses += stats.misses.lower_to(misses);
         if !is_committed && let Err(error) = &result {
-            super::warm::abort_if_stopped(error).inspect_err(|_| self.out.clear())?;
+            super::warm::abort_if_refused(row.command, error).inspect_err(|_| self.out.clear())?;
         }
         if let Err(error) = &result {
             self.has_lacked_memory |= *error == TAKES_TOO_MUCH || *error == REPLY_TOO_LARGE;
+        }
+        // Other nodes may have done their part of it.
+        if was_refused && !is_committed && is_bulk_write(row.command) {
+            self.out.clear();
+            return Err(if self.is_combined { Answer::NoMemory } else { Answer::ChangesTooLarge });
         }
         self.stepped.has_failed = match call.expect {
             Expect::Success => result.is_err(),

@@ -1,4 +1,4 @@
-//! A SCAN that finds few keys asks all nodes at once, and lists each key once.
+//! A SCAN that finds few keys asks all nodes at once, and lists each key once. A script that lists keys pays only for those that it changes.
 
 use shoal_testkit::resp::Client;
 
@@ -41,4 +41,34 @@ fn a_small_database_is_scanned_in_a_few_round_trips() {
         keys.retain(|key| key.ends_with("77"));
         assert_eq!(scan(&mut client, "MATCH *77 COUNT 50"), keys, "{count} keys");
     }
+}
+
+#[test]
+fn only_the_partitions_that_a_script_with_keys_changes_have_to_vote() {
+    const CLEAR: &str = "local all = redis.call('KEYS', 'old*') for _, key in ipairs(all) do redis.call('DEL', key) end return #all";
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
+    let mut client = cluster.nodes[0].connect();
+    for count in [0, 1, 10, 1000] {
+        pipeline(&mut client, (0..count).map(|n| format!("MSET old{n} 1 new{n} 1")));
+        let mut clear =
+            || assert_eq!(client.call(&["EVAL", CLEAR, "0"]).expect("a reply").int(), Some(count));
+        let cost = traffic(&cluster, &mut clear);
+        assert!(count > 10 || cost.bytes < 25_000, "{count} keys: {cost:?}");
+        assert_eq!(ask(&mut client, "DBSIZE").int(), Some(count));
+    }
+}
+
+#[test]
+fn a_script_with_keys_invalidates_what_it_changes_once() {
+    let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE]);
+    let (mut client, mut caching) = (cluster.nodes[0].connect(), cluster.nodes[1].connect());
+    pipeline(&mut client, ["SET old 1"]);
+    pipeline(&mut caching, ["HELLO 3", "CLIENT TRACKING on", "GET old"]);
+    assert_eq!(
+        pipeline(&mut client, ["EVAL \"return redis.call('DEL', redis.call('KEYS', 'o*')[1])\" 0"]),
+        [":1"]
+    );
+    caching.send(&["PING"]).expect("sent");
+    let [push, reply] = [(); 2].map(|()| caching.recv().expect("a reply").to_string());
+    assert!(push.contains("invalidate") && push.contains("old") && reply == "+PONG", "{push} {reply}");
 }

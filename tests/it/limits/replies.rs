@@ -284,4 +284,22 @@ mod long {
         assert_eq!(ask("stats detail dump"), "SERVER_ERROR out of memory writing stats\r\n");
         assert_eq!([ask("stats reset"), ask("stats detail dump")], ["RESET\r\n", "END\r\n"]);
     }
+
+    /// The lock makes a transaction copy the list, so that it can be undone.
+    #[test]
+    fn a_del_of_which_one_node_cannot_undo_its_part_removes_nothing() {
+        let cluster = capped_cluster(&[900, 300], &["--maxmemory", "0", LONGEST_LEASE]);
+        let [small, large] = [0, 1].map(|at| key_at(&cluster.nodes[at], "key"));
+        let (client, job) = (&mut cluster.nodes[1].connect(), "x".repeat(60_000));
+        for line in [format!("SET {small} 1"), format!("ITEM.LOCK {large} 600000 CREATE")] {
+            assert!(!client.line(&line).unwrap().is_error(), "{line}");
+        }
+        for len in 1..=2000 {
+            assert_eq!(client.call(&["RPUSH", &large, &job]).unwrap(), Value::Int(len));
+        }
+        let client = &mut cluster.nodes[0].connect();
+        let reply = client.line(&format!("DEL {small} {large}")).unwrap();
+        assert!(text(&reply).starts_with("OOM the command was not run"), "{reply}");
+        assert_eq!(client.line(&format!("EXISTS {small} {large}")).unwrap(), Value::Int(2));
+    }
 }

@@ -221,6 +221,33 @@ fn an_mset_that_one_node_has_no_memory_for_stores_nothing() {
 }
 
 #[test]
+fn a_command_of_a_script_that_one_node_has_no_memory_for_changes_nothing() {
+    let cluster = Cluster::start_with(3, &DIRECTIVES);
+    let (list, free, full) = (
+        key_at(&cluster.nodes[1], "list"),
+        key_at(&cluster.nodes[1], "free"),
+        key_at(&cluster.nodes[2], "full"),
+    );
+    let mut client = cluster.nodes[0].connect();
+    reply_to(&mut client, &format!("RPUSH {list} job"));
+    assert_eq!(reply_to(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 1").to_string(), "+OK");
+    for command in ["'MSET', KEYS[2], 1, KEYS[3], 1", "'LMOVE', KEYS[1], KEYS[3], 'LEFT', 'LEFT'"] {
+        let script =
+            format!("local r = redis.pcall({command}) return {{r.err, redis.call('EXISTS', KEYS[3])}}");
+        let reply = client.call(&["EVAL", &script, "3", &list, &free, &full]).expect("a reply");
+        let [error, exists] = reply.items() else { panic!("{command}: {reply}") };
+        assert!(
+            error.text().is_some_and(|text| text.starts_with(b"OOM")) && exists.int() == Some(0),
+            "{reply}"
+        );
+        assert_eq!(
+            pipeline(&mut client, [format!("LLEN {list}"), format!("EXISTS {free} {full}")]),
+            [":1", ":0"]
+        );
+    }
+}
+
+#[test]
 fn keys_that_nobody_changes_are_read_once_beside_writes_of_others() {
     let cluster = Cluster::start_with(3, &DIRECTIVES);
     let mut client = cluster.nodes[0].connect();

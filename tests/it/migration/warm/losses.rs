@@ -6,6 +6,7 @@ use super::{
 };
 use crate::harness::cluster::{Cluster, key_at};
 use crate::harness::{self, eventually};
+use crate::scripting::scripts::pipeline;
 use std::slice::from_ref;
 
 #[test]
@@ -70,12 +71,16 @@ mod long {
             let (old, node) = (redis(), &nodes[0]);
             let relay = Relay::to(old.resp_addr());
             run(node, &[&format!("CACHE SET c db=0 upstream=redis,{} upstream-writes=copy", relay.addr)]);
+            let others = Vec::from_iter((0..20).map(|n| format!("other{n}"))).join(" ");
+            run(node, &[&format!("MSET {} 1", others.replace(' ', " 1 "))]);
+            await_sync(&nodes);
             relay.set(Mode::Dead);
             run(node, &["SET k new"]);
             for node in &nodes {
                 assert_refused(node, "CACHE FLUSH c LOCAL", "lack writes");
                 assert_refused(node, "CACHE DROP c", "lack writes");
             }
+            check(&mut node.connect(), &[(&format!("EXISTS {others}"), ":20")]);
             relay.set(Mode::Open);
             await_sync(&nodes);
             // A pending lifetime is passed on without its key.
@@ -88,5 +93,21 @@ mod long {
             eventually("it is made up", || nodes.iter().all(|node| figure(node, "writes_pending") == 0.0));
             check(&mut old.connect(), &[("GET k", r#""new""#), ("EXPIRETIME k", ":4000000000")]);
         }
+    }
+
+    #[test]
+    fn a_del_that_cannot_fetch_one_of_its_keys_removes_none() {
+        let (cluster, old) = (Cluster::start_with(3, &PATIENT), redis());
+        let (relay, node) = (Relay::to(old.resp_addr()), &cluster.nodes[0]);
+        let [kept, lost] = [1, 2].map(|at| key_at(&cluster.nodes[at], "key"));
+        run(node, &[&format!("CACHE SET c db=0 upstream=redis,{} upstream-writes=copy", relay.addr)]);
+        run(node, &[&format!("MSET {kept} 1 {lost} 1")]);
+        await_sync(&cluster.nodes);
+        relay.set(Mode::Dead);
+        let lines =
+            ["MULTI", "CACHE FLUSH c LOCAL", &format!("SET {kept} 1"), &format!("DEL {kept} {lost}"), "EXEC"];
+        let replies = pipeline(&mut node.connect(), lines);
+        assert!(replies[4].contains("cannot be fetched"), "{replies:?}");
+        check(&mut node.connect(), &[(&format!("GET {kept}"), r#""1""#)]);
     }
 }
