@@ -41,7 +41,7 @@ pub(super) const ROUTED: &str = "clients at cluster-client-port look for keys by
 struct Load {
     ns: u64,
     requests: Requests,
-    /// The commands of the whole node, and how long its workers have not been idle.
+    /// The commands of the whole node, apart from those of scripts, and how long its workers have not been idle.
     commands: u64,
     busy_ns: u64,
 }
@@ -53,7 +53,7 @@ impl Load {
         Load {
             ns: state.cluster.now_ns(),
             requests,
-            commands: state.stats.commands_processed() + state.stats.sum(|worker| &worker.reported),
+            commands: state.stats.activity().saturating_sub(state.stats.sum(|worker| &worker.scripted)),
             busy_ns: state.stats.busy_ns(),
         }
     }

@@ -162,6 +162,8 @@ pub struct WorkerStats {
     pub(crate) warm: super::warm::WarmStats,
     /// Commands that ran.
     pub(crate) ran: Counter,
+    /// Those of them that scripts have called here.
+    pub(crate) scripted: Counter,
     /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
     pub(crate) reported: Counter,
     /// Steps of requests that run in slices.
@@ -344,6 +346,7 @@ impl Stats {
                 &worker.reads,
                 &worker.writes,
                 &worker.ran,
+                &worker.scripted,
                 &worker.reported,
                 &worker.rounds.count,
                 &worker.rounds.nanos,

@@ -335,6 +335,7 @@ impl Run<'_, '_, '_> {
             RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
+            stats.scripted.add(u64::from(!context.client.report.is_on()));
             if row.only_key > 0 || !is_keyless(command) {
                 self.calls = self.calls.saturating_add(1);
                 self.called_ms = context.clock.unix_ms;

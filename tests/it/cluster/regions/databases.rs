@@ -145,13 +145,11 @@ mod long {
     #[test]
     fn a_database_that_scripts_without_keys_keep_busy_is_spread() {
         let cluster = start(&[LONGEST_LEASE]);
-        let mut client = cluster.nodes[1].connect();
-        gather(&cluster, &mut client);
+        gather(&cluster, &mut cluster.nodes[1].connect());
+        // There, the scripts' own commands are counted too.
+        let mut client = cluster.nodes[home_of(&cluster, "")].connect();
         cluster.await_that("it stays", || {
-            run(
-                &mut client,
-                ["EVAL \"for i = 1, 300000 do end return redis.call('EXISTS', 'queues')\" 0"; 100],
-            );
+            run(&mut client, ["EVAL \"for i = 1, 3000 do redis.call('EXISTS', 'queues') end\" 0"; 100]);
             cluster.status().contains("spread: it would take more than half a core")
         });
     }
