@@ -93,7 +93,7 @@ pub struct Coordinator<'a> {
     uses_connection: bool,
     /// The locks that earlier attempts have needed. The next one takes them from the start.
     learned: Locks,
-    /// Whether an attempt was aborted by a conflict with another request.
+    /// Whether an attempt has lost a key or memory to another request. The next ones take all locks before they do any work.
     has_conflicted: bool,
     /// Whether an attempt has lost its locks, as when a key has expired.
     has_lost_locks: bool,
@@ -246,7 +246,11 @@ impl<'a> Coordinator<'a> {
                 // The results may be too large for an ordered attempt, which cannot drop them and start again.
                 Abort::Paused if was_ordered => self.may_order = false,
                 Abort::Paused if has_awaited_memory => {}
-                Abort::Paused => Box::pin(self.origin.pause(self.connection, PAUSED_DELAY)).await,
+                Abort::Paused => {
+                    // A node's memory for replies must not keep going to attempts that lose a lock at another node.
+                    self.has_conflicted = true;
+                    Box::pin(self.origin.pause(self.connection, PAUSED_DELAY)).await
+                }
                 Abort::RepliesTooLarge => return self.refuse(request, &error::REPLY_TOO_LARGE),
                 Abort::ChangesTooLarge => return self.refuse(request, &error::TAKES_TOO_MUCH),
                 // The release of its locks goes first.
