@@ -539,8 +539,11 @@ impl Cluster {
 
     /// Whether `partition` has a replica, or is getting one.
     pub(crate) fn is_copied(&self, partition: u8) -> bool {
-        let copies = &self.local_map().partitions[usize::from(partition)];
-        copies.in_sync.len() + copies.joining.len() > 1
+        // A simulated map has fewer partitions.
+        let map = self.local_map();
+        map.partitions
+            .get(usize::from(partition))
+            .is_some_and(|copies| copies.in_sync.len() + copies.joining.len() > 1)
     }
 
     /// Whether this node is the primary of `partition`, according to its map.

@@ -173,7 +173,11 @@ fn keeps_last(w: &World, at: usize) -> bool {
         (0..w.setting.partitions as u8).all(|number| (0..w.nodes.len()).any(|at| serves(w, at, number)));
     let hints = |at: usize| w.nodes[at].state.hints.sizes();
     let stays = |other: usize| other != at && w.nodes[other].alive && !w.nodes[other].is_leaving;
-    let is_kept = |from| (0..w.nodes.len()).any(|other| stays(other) && hints(other).contains_key(&from));
+    // A former hint holder may still have older ones, and nobody asks it.
+    let is_asked = |node: &node::Node| w.group.last().keepers.get(&node.id) == Some(&node.incarnation);
+    let has =
+        |other: usize, from| stays(other) && is_asked(&w.nodes[other]) && hints(other).contains_key(&from);
+    let is_kept = |from| (0..w.nodes.len()).any(|other| has(other, from));
     let own = w.nodes[at].state.cluster.relies_on_keepers().then_some(id);
     let others = hints(at).into_keys().filter(|_| !is_served);
     own.into_iter().chain(others).any(|from| !is_kept(from))

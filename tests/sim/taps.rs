@@ -79,9 +79,11 @@ fn is_answer(frame: &Frame) -> bool {
 pub fn arrives(w: &mut World, at: usize, conn: ConnId, frame: Frame) -> Vec<Frame> {
     match frame.kind {
         kind::TWO_PHASE => Vec::from_iter(ask_arrives(w, at, conn, frame)),
-        // The last byte says that the sender knows of the hub.
         kind::NOTICES if w.setting.planted == Some(Fault::HasNoHub) => {
-            let payload = [&frame.payload[..frame.payload.len() - 1], &[0]].concat();
+            // Field 3 says that the sender knows of the hub. Only field 4 follows.
+            let mut payload = frame.payload.to_vec();
+            let at = payload.windows(3).rposition(|bytes| bytes == [3 << 3, 1, 4 << 3]);
+            payload[at.expect("the fields") + 1] = 0;
             vec![Frame { payload: payload.into(), ..frame }]
         }
         kind::FORWARD => {
