@@ -188,7 +188,7 @@ pub(super) struct Attempt {
     pub(crate) messages: Messages,
     /// Whether the attempt has changed search indexes, so that it must vote even if no key has changed.
     has_changed_indexes: bool,
-    /// Whether it has a command such as FLUSHDB, which must commit even in the partitions that it leaves unchanged.
+    /// Whether it has a command such as FLUSHDB, which tells caching clients of its end even in the partitions that it leaves unchanged.
     changes_whole: bool,
     /// Whether the attempt moves the keys of regions (`refile.rs`).
     refiles: bool,

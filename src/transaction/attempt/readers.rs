@@ -42,8 +42,9 @@ impl Attempt {
             return Err(Abort::Unserved.into());
         }
         // Whoever gets a reader's keys comes after this transaction, and must not find its keys in a cache.
-        if !self.cached.is_empty() && Box::pin(outcome::invalidate(self.net(), self.id, self.cached)).await {
-            self.cached = PartitionSet::default();
+        let cached = std::mem::take(&mut self.cached);
+        if !cached.is_empty() && !Box::pin(outcome::invalidate(self.net(), self.id, cached)).await {
+            return Err(Abort::Unserved.into());
         }
         readers.release().await?;
         self.phase = Phase::Closed;

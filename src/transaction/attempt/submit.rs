@@ -254,8 +254,7 @@ impl Attempt {
         let Output::Reply { bytes, .. } = self.nodes.get(&slot.node)?.outputs.get(&slot.index)? else {
             return None;
         };
-        let text = bytes.strip_prefix(b"-")?.trim_ascii_end();
-        Some(CmdError::with(String::from_utf8_lossy(text).into_owned()))
+        error_of(bytes)
     }
 
     /// Ends the attempt with the `error` of a write that is half done.
@@ -273,7 +272,7 @@ impl Attempt {
         shares: &Shares,
     ) -> Result<Pending, Abort> {
         let origin = std::rc::Rc::clone(&self.origin);
-        let mut nodes = Participants { attempt: self, request, merge, shares, nanos: 0 };
+        let mut nodes = Participants { attempt: self, request, merge, shares, nanos: 0, has_gone_on: false };
         let answer = nodes.ask(request.args).await?;
         let state = &origin.net.worker().state;
         let mut changes = origin.changes.take();
@@ -283,13 +282,16 @@ impl Attempt {
         let rounds = Rounds { state, db: request.db, proto: request.proto, conclude, changes: &mut changes };
         let reply = rounds.lead(&mut nodes, request.args, answer).await;
         nodes.attempt.has_changed_indexes = changes.owner().is_some();
+        let is_unconfirmed = changes.is_unconfirmed;
         origin.changes.set(changes);
         let reply = Reply { bytes: reply?, nanos: nodes.nanos };
-        // The nodes have done their part in the first round.
-        if request.writes() && reply.bytes == DISAGREED.to_reply() {
-            return Err(self.fail(DISAGREED));
+        // A flush removes its keys in the first round, and the drop of an index in the second.
+        let may_be_half_done =
+            request.writes() && (reply.bytes == DISAGREED.to_reply() || nodes.has_gone_on && !is_unconfirmed);
+        match error_of(&reply.bytes).filter(|_| may_be_half_done) {
+            Some(error) => Err(self.fail(error)),
+            None => Ok(Pending::Ready(reply)),
         }
-        Ok(Pending::Ready(reply))
     }
 
     /// Queues the `parts` of a split command. Each has its node, partitions and arguments, and the positions of its
@@ -407,6 +409,12 @@ impl Attempt {
     }
 }
 
+/// The error that `reply` is, if any.
+fn error_of(reply: &[u8]) -> Option<CmdError> {
+    let text = reply.strip_prefix(b"-")?.trim_ascii_end();
+    Some(CmdError::with(String::from_utf8_lossy(text).into_owned()))
+}
+
 /// The nodes that a request in rounds is sent to, and for how long they have run it.
 struct Participants<'a> {
     attempt: &'a mut Attempt,
@@ -414,12 +422,15 @@ struct Participants<'a> {
     merge: Merge,
     shares: &'a Shares,
     nanos: u64,
+    /// Whether they have got a request other than the client's.
+    has_gone_on: bool,
 }
 
 impl Nodes for Participants<'_> {
     type Abort = Abort;
 
     async fn ask(&mut self, args: Args<'_>) -> Result<Vec<u8>, Abort> {
+        self.has_gone_on |= args.iter().ne(self.request.args.iter());
         let request = Request { args, expect: Expect::Reply, ..self.request };
         let pending = self.attempt.call_all(request, self.merge, self.shares).await?;
         let reply = self.attempt.wait_for(pending).await?;

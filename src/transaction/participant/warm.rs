@@ -203,3 +203,17 @@ async fn fetch(net: &Net, list: impl Fn(&mut dyn FnMut(usize, &[u8]))) -> Fetche
         if fetches.are_awaited() { fetches.ended().await } else { net.give_way().await }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_cannot_be_fetched_ends_the_transaction_only_of_a_write_that_may_be_split() {
+        let ends = |name: &str, why: Refusal| {
+            abort_if_refused(table::by_name(name.as_bytes()).expect(name).command, &why.into()).is_err()
+        };
+        assert!(ends("del", Refusal::Silent) && ends("incr", Refusal::Switching));
+        assert!(!ends("incr", Refusal::Silent) && !ends("mget", Refusal::Silent));
+    }
+}
