@@ -41,8 +41,9 @@ async fn a_node_leaves_its_process_as_it_is() {
         assert_eq!(std::fs::read_dir(&*dir).unwrap().count(), 1);
         return assert_eq!(std::fs::read(dir.join("dump.rdb")).unwrap(), b"not ours");
     }
-    nodes_that_have_stopped_leave_no_descriptor().await;
+    // This counts threads, so no node may still be ending when it begins.
     starts_that_run_out_of_descriptors_leave_no_thread().await;
+    nodes_that_have_stopped_leave_no_descriptor().await;
     let limits = || std::fs::read_to_string("/proc/self/limits").unwrap();
     let (before, node) = (limits(), builder().start().await.unwrap());
     assert_eq!((limits(), tcp_sockets()), (before.clone(), 0));
