@@ -53,7 +53,7 @@ impl Load {
         Load {
             ns: state.cluster.now_ns(),
             requests,
-            commands: state.stats.activity().saturating_sub(state.stats.sum(|worker| &worker.scripted)),
+            commands: state.stats.own_requests(),
             busy_ns: state.stats.busy_ns(),
         }
     }

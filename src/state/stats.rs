@@ -313,6 +313,12 @@ impl Stats {
         self.commands_processed() + self.sum(|worker| &worker.reported)
     }
 
+    /// [`Stats::activity`] without the commands that scripts have called, and without what gateways have only counted.
+    pub(crate) fn own_requests(&self) -> u64 {
+        let of_gateways = self.of_gateways.get().map_or(0, |set| set.processed());
+        self.activity().saturating_sub(of_gateways + self.sum(|worker| &worker.scripted))
+    }
+
     /// Resets all counters to 0. One that its worker changes at the same moment may keep its old value.
     pub(crate) fn reset(&self) {
         for worker in self.workers() {

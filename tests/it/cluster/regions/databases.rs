@@ -27,7 +27,11 @@ fn start(directives: &[&str]) -> Cluster {
 }
 
 fn gateway_of(cluster: &Cluster) -> Server {
-    let gateway = node(&["--gateway", "yes", "--join", &cluster.nodes[0].resp_addr().to_string()]);
+    gateway_at(cluster, &cluster.nodes[0])
+}
+
+fn gateway_at(cluster: &Cluster, seed: &Server) -> Server {
+    let gateway = node(&["--gateway", "yes", "--join", &seed.resp_addr().to_string()]);
     cluster.await_that("the gateway does not serve", || says(&mut gateway.connect(), "EXISTS none") == ":0");
     gateway
 }
@@ -144,14 +148,18 @@ mod long {
 
     #[test]
     fn a_database_that_scripts_without_keys_keep_busy_is_spread() {
-        let cluster = start(&[LONGEST_LEASE]);
-        gather(&cluster, &mut cluster.nodes[1].connect());
-        // There, the scripts' own commands are counted too.
-        let mut client = cluster.nodes[home_of(&cluster, "")].connect();
-        cluster.await_that("it stays", || {
-            run(&mut client, ["EVAL \"for i = 1, 3000 do redis.call('EXISTS', 'queues') end\" 0"; 100]);
-            cluster.status().contains("spread: it would take more than half a core")
-        });
+        // Its node counts the scripts' own commands too, also those that a gateway hands over.
+        for has_gateway in [false, true] {
+            let cluster = start(&[LONGEST_LEASE]);
+            gather(&cluster, &mut cluster.nodes[1].connect());
+            let home = &cluster.nodes[home_of(&cluster, "")];
+            let gateway = has_gateway.then(|| gateway_at(&cluster, home));
+            let mut client = gateway.as_ref().unwrap_or(home).connect();
+            cluster.await_that("it stays", || {
+                run(&mut client, ["EVAL \"for i = 1, 3000 do redis.call('EXISTS', 'queues') end\" 0"; 100]);
+                cluster.status().contains("spread: it would take more than half a core")
+            });
+        }
     }
 
     #[test]
