@@ -13,7 +13,6 @@ use crate::cluster::unfinished::Unfinished;
 use crate::config::id;
 use crate::state::State;
 use crate::state::cluster::announced;
-use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::{PARTITIONS, PartitionSet};
 use crate::state::regions::{MIN_TRANSACTIONS, Totals};
 use crate::state::transaction::regions::Usage;
@@ -227,22 +226,12 @@ pub(super) async fn count_requests(net: &Net, db: usize, prefix: &[u8]) -> Usage
     let state = &*net.worker().state;
     let mut requests = 0;
     for number in 0..=u8::MAX {
-        enter(net, number).await.begin_trial(db, prefix);
+        net.worker().enter(number).await.begin_trial(db, prefix);
     }
     net.sleep(TRIAL).await;
     for number in 0..=u8::MAX {
-        requests += enter(net, number).await.end_trial(db, prefix);
+        requests += net.worker().enter(number).await.end_trial(db, prefix);
     }
     let led = (0..=u8::MAX).filter(|number| state.cluster.leads(*number)).count().max(1) as u64;
     Usage { keys: led, bytes: 0, requests: requests * PARTITIONS as u64 / led }
-}
-
-/// Locks a partition for its counts, which a paused script does not disturb.
-pub(super) async fn enter(net: &Net, number: u8) -> Guard<'_> {
-    loop {
-        match net.worker().state.keyspace.try_enter(number) {
-            Some(partition) => return partition,
-            None => net.give_way().await,
-        }
-    }
 }

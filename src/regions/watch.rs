@@ -1,6 +1,6 @@
 //! Dissolves an automatic region when it is too large, too busy, idle, or used as a cache. The primary of its home decides.
 
-use super::automatic::{are_clients_routed, enter, is_rescanned};
+use super::automatic::{are_clients_routed, is_rescanned};
 use super::{dissolve_automatic, home, may_move, measure_once};
 use crate::cluster::metadata::Metadata;
 use crate::cluster::regions::{Region, Regions};
@@ -41,7 +41,7 @@ pub(super) const ROUTED: &str = "clients at cluster-client-port look for keys by
 struct Load {
     ns: u64,
     requests: Requests,
-    /// The commands of the whole node, apart from those of scripts, and how long its workers have not been idle.
+    /// The commands of the whole node, those of scripts included, and how long its workers have not been idle.
     commands: u64,
     busy_ns: u64,
 }
@@ -49,11 +49,11 @@ struct Load {
 impl Load {
     async fn of(net: &Net, region: &Region) -> Load {
         let state = &*net.worker().state;
-        let requests = enter(net, region.home()).await.requests_for(region.db, &region.prefix);
+        let requests = net.worker().enter(region.home()).await.requests_for(region.db, &region.prefix);
         Load {
             ns: state.cluster.now_ns(),
             requests,
-            commands: state.stats.own_requests(),
+            commands: state.stats.own_commands(),
             busy_ns: state.stats.busy_ns(),
         }
     }
@@ -64,6 +64,7 @@ impl Load {
             requests: Requests {
                 all: self.requests.all.saturating_sub(before.requests.all),
                 atomic: self.requests.atomic.saturating_sub(before.requests.atomic),
+                calls: self.requests.calls.saturating_sub(before.requests.calls),
             },
             commands: self.commands.saturating_sub(before.commands),
             busy_ns: self.busy_ns.saturating_sub(before.busy_ns),
@@ -76,15 +77,15 @@ impl Load {
 
     /// Whether the requests are mostly single commands.
     fn is_cache_traffic(self) -> bool {
-        let Requests { all, atomic } = self.requests;
+        let Requests { all, atomic, .. } = self.requests;
         all.saturating_sub(atomic)
             > BASE_COMMANDS_PER_S * self.ns / 1_000_000_000 + COMMANDS_PER_ATOMIC * atomic
     }
 
     /// Whether the requests take half a core, judging by their share of the node's, and would gain from more nodes.
     fn is_too_busy(self) -> bool {
-        let Requests { all, atomic } = self.requests;
-        let share = all as f64 / self.commands.max(all).max(1) as f64;
+        let Requests { all, atomic, calls } = self.requests;
+        let share = (all + calls) as f64 / self.commands.max(all + calls).max(1) as f64;
         self.busy_ns as f64 * share > self.ns as f64 / 2.0 && atomic * COMMANDS_PER_RIGID < all
     }
 }
@@ -237,11 +238,20 @@ mod tests {
     #[test]
     fn a_database_is_too_busy_by_its_share_of_the_node_unless_spreading_would_multiply_its_cost() {
         let is_too_busy = |all, atomic, commands, busy_ns| {
-            Load { ns: 1000, requests: Requests { all, atomic }, commands, busy_ns }.is_too_busy()
+            Load { ns: 1000, requests: Requests { all, atomic, calls: 0 }, commands, busy_ns }.is_too_busy()
         };
         assert!(is_too_busy(100, 0, 100, 501) && !is_too_busy(100, 0, 100, 500));
         assert!(is_too_busy(100, 0, 400, 2100) && !is_too_busy(100, 0, 400, 1900));
         assert!(is_too_busy(100, 24, 100, 1000) && !is_too_busy(100, 25, 100, 1000));
         assert!(!is_too_busy(0, 0, 0, 1000));
+    }
+
+    #[test]
+    fn the_commands_of_scripts_are_the_load_of_their_own_database() {
+        let is_too_busy = |calls| {
+            let requests = Requests { all: 100, atomic: 0, calls };
+            Load { ns: 1000, requests, commands: 10_110, busy_ns: 1000 }.is_too_busy()
+        };
+        assert!(is_too_busy(10_000) && !is_too_busy(0));
     }
 }

@@ -162,10 +162,10 @@ pub struct WorkerStats {
     pub(crate) warm: super::warm::WarmStats,
     /// Commands that ran.
     pub(crate) ran: Counter,
-    /// Those of them that scripts have called here.
-    pub(crate) scripted: Counter,
     /// Forwarded requests, or parts of them, that ran here and are counted at their clients' nodes.
     pub(crate) reported: Counter,
+    /// The commands that their scripts have called.
+    pub(crate) reported_calls: Counter,
     /// Steps of requests that run in slices.
     pub(crate) steps: Counter,
     /// How the worker's thread spends its time.
@@ -313,10 +313,10 @@ impl Stats {
         self.commands_processed() + self.sum(|worker| &worker.reported)
     }
 
-    /// [`Stats::activity`] without the commands that scripts have called, and without what gateways have only counted.
-    pub(crate) fn own_requests(&self) -> u64 {
+    /// The commands that have run here, for whichever node's clients and scripts.
+    pub(crate) fn own_commands(&self) -> u64 {
         let of_gateways = self.of_gateways.get().map_or(0, |set| set.processed());
-        self.activity().saturating_sub(of_gateways + self.sum(|worker| &worker.scripted))
+        self.activity().saturating_sub(of_gateways) + self.sum(|worker| &worker.reported_calls)
     }
 
     /// Resets all counters to 0. One that its worker changes at the same moment may keep its old value.
@@ -352,8 +352,8 @@ impl Stats {
                 &worker.reads,
                 &worker.writes,
                 &worker.ran,
-                &worker.scripted,
                 &worker.reported,
+                &worker.reported_calls,
                 &worker.rounds.count,
                 &worker.rounds.nanos,
                 &worker.rounds.housekeeping_nanos,

@@ -23,6 +23,7 @@ use crate::engine::context::RequestContext;
 use crate::engine::run::blocking;
 use crate::state::State;
 use crate::state::clients::guests::Guests;
+use crate::state::keyspace::Guard;
 use crate::state::keyspace::partition::ReadyKeys;
 use crate::state::replication::Waits;
 use crate::state::stats::WorkerStats;
@@ -142,6 +143,16 @@ impl Worker {
             std::thread::sleep(GIVE_WAY_DELAY);
         }
         tokio::task::yield_now().await;
+    }
+
+    /// Locks a partition, and lets others run until it is free. A script that is paused may have changed it in part.
+    pub(crate) async fn enter(&self, number: u8) -> Guard<'_> {
+        loop {
+            match self.state.keyspace.try_enter(number) {
+                Some(partition) => return partition,
+                None => self.give_way().await,
+            }
+        }
     }
 
     /// Returns a stack for a turn that can pause.

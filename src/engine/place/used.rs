@@ -6,7 +6,7 @@
 use super::distributed::runs_script;
 use super::is_spread;
 use crate::engine::context::RequestContext;
-use crate::engine::table::command::{Command, flag};
+use crate::engine::table::command::{Command, Cx, flag};
 use crate::engine::table::needs::other_database;
 use crate::engine::table::{self, spec};
 use crate::state::State;
@@ -101,6 +101,16 @@ pub(super) fn count_for_regions<'a>(
     if let Some((_, partition)) = held.iter().find(|(_, partition)| partition.counts_requests()) {
         count_in(partition, context.client.db, &SmallVec::<_, 8>::from_iter(commands), are_queued);
         context.state.regions.growth.look();
+    }
+}
+
+/// Counts the `calls` that a script has made in database `db`. They show how much of its node's load that database is.
+pub(crate) fn count_calls(cx: &Cx, db: usize, calls: u64) {
+    if let Some((_, partition)) = cx.keys.held().iter().find(|(_, partition)| partition.counts_requests()) {
+        partition.count_calls(db, calls);
+    }
+    if cx.client.is_peer() {
+        cx.stats.reported_calls.add(calls);
     }
 }
 

@@ -185,7 +185,9 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
     };
     let ended =
         script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
+    let calls = run.calls.into();
     drop(run);
+    crate::engine::place::used::count_calls(cx, db, calls);
     if cx.keys.looks_only && cx.keys.has_strayed() {
         cx.client.request.needs_primary = true;
         state
@@ -335,7 +337,6 @@ impl Run<'_, '_, '_> {
             RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
-            stats.scripted.add(u64::from(!context.client.report.is_on()));
             if row.only_key > 0 || !is_keyless(command) {
                 self.calls = self.calls.saturating_add(1);
                 self.called_ms = context.clock.unix_ms;

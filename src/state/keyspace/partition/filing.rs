@@ -55,6 +55,8 @@ struct Counter {
 pub(crate) struct Requests {
     pub(crate) all: u64,
     pub(crate) atomic: u64,
+    /// The commands that their scripts have called, if the region is a whole database.
+    pub(crate) calls: u64,
 }
 
 impl Partition {
@@ -156,8 +158,16 @@ impl Partition {
     #[cold]
     pub(crate) fn count_request(&self, db: usize, key: &[u8], is_atomic: bool) {
         for counter in self.filing.counters.iter().filter(|it| it.db == db && key.starts_with(&it.prefix)) {
-            let Requests { all, atomic } = counter.requests.get();
-            counter.requests.set(Requests { all: all + 1, atomic: atomic + u64::from(is_atomic) });
+            let add =
+                |it: Requests| Requests { all: it.all + 1, atomic: it.atomic + u64::from(is_atomic), ..it };
+            counter.requests.update(add);
+        }
+    }
+
+    /// Counts the `calls` of a script in database `db`.
+    pub(crate) fn count_calls(&self, db: usize, calls: u64) {
+        for counter in self.filing.counters.iter().filter(|it| it.db == db && it.prefix.is_empty()) {
+            counter.requests.update(|it| Requests { calls: it.calls + calls, ..it });
         }
     }
 
