@@ -84,10 +84,7 @@ async fn pass(worker: &Worker) {
 async fn await_changes(worker: &Worker, number: u8) {
     let mut earlier = None;
     loop {
-        let Some(partition) = worker.state.keyspace.try_enter(number) else {
-            worker.give_way().await;
-            continue;
-        };
+        let partition = worker.enter(number).await;
         let claims = if worker.state.notifies(notify::CHANNELS) { partition.claims() } else { &[] };
         let earlier = earlier.get_or_insert_with(|| Vec::from_iter(claims.iter().map(|claim| claim.id)));
         let is_awaited = |claim: &&Claim| claim.holds() && earlier.contains(&claim.id);

@@ -152,10 +152,7 @@ async fn order(worker: &Worker, all: Vec<Dispatch>) -> Option<Passage> {
     let state = &*worker.state;
     loop {
         let number = hub::partition(&state.cluster.local_map())?;
-        let Some(mut partition) = state.keyspace.try_enter(number) else {
-            worker.give_way().await;
-            continue;
-        };
+        let mut partition = worker.enter(number).await;
         if partition.is_paused {
             let mut ticket = partition.unsettled.ticket();
             drop(partition);

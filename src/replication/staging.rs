@@ -91,12 +91,7 @@ pub(crate) async fn prepare(worker: &Worker, partition: u8, bytes: &[u8]) -> Pre
 
 /// Sends `bytes` to the replicas of `partition` in parts. `None` if it has none, or one is unreachable or too slow.
 async fn stage(worker: &Worker, partition: u8, bytes: Arc<Long>) -> Option<Arc<Argument>> {
-    let argument = loop {
-        if let Some(mut guard) = worker.state.keyspace.try_enter(partition) {
-            break guard.replication.as_mut()?.stage(partition, bytes)?;
-        }
-        worker.give_way().await;
-    };
+    let argument = worker.enter(partition).await.replication.as_mut()?.stage(partition, bytes)?;
     let mut in_flight = VecDeque::new();
     for positions in argument.send() {
         in_flight.push_back(positions);

@@ -411,8 +411,7 @@ impl Attempt {
 
 /// The error that `reply` is, if any.
 fn error_of(reply: &[u8]) -> Option<CmdError> {
-    let text = reply.strip_prefix(b"-")?.trim_ascii_end();
-    Some(CmdError::with(String::from_utf8_lossy(text).into_owned()))
+    Some(CmdError::quoting(&[reply.strip_prefix(b"-")?.trim_ascii_end()]))
 }
 
 /// The nodes that a request in rounds is sent to, and for how long they have run it.

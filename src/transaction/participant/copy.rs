@@ -28,12 +28,8 @@ pub(super) async fn weigh(net: &Net, step: &Step) -> usize {
         if let Work::Copy { wanted, values, dbs } = work
             && !matches!(values, Values::Small(_))
         {
-            bytes += loop {
-                if let Some(partition) = net.worker().state.keyspace.try_enter(wanted.partition) {
-                    break weight(&partition, wanted, values, dbs);
-                }
-                net.give_way().await;
-            };
+            let partition = net.worker().enter(wanted.partition).await;
+            bytes += weight(&partition, wanted, values, dbs);
         }
     }
     bytes

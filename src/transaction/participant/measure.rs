@@ -18,7 +18,6 @@ pub(super) async fn measure(
     (db, prefix): (usize, &[u8]),
     enough: u64,
 ) -> Answer {
-    let keyspace = &net.worker().state.keyspace;
     let mut usage = Usage::default();
     let cluster = &net.worker().state.cluster;
     let until_ns = cluster.now_ns() + MISFILED_PATIENCE_NS;
@@ -27,10 +26,7 @@ pub(super) async fn measure(
         while usage.bytes <= enough
             && let Some(from) = cursor
         {
-            let Some(partition) = keyspace.try_enter(number) else {
-                net.give_way().await;
-                continue;
-            };
+            let partition = net.worker().enter(number).await;
             if !partition.is_led() {
                 return Answer::Elsewhere;
             }

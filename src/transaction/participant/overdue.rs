@@ -178,8 +178,9 @@ async fn have_committed(net: &Net, id: TransactionId, partners: PartitionSet, re
             .collect()
     };
     let mut polled = outcome::poll(net, id, partners).await;
-    if !voted(&polled).is_empty() {
-        outcome::commit(net, id, voted(&polled), record, Affected::default()).await;
+    let uncommitted = voted(&polled);
+    if !uncommitted.is_empty() {
+        outcome::commit(net, id, uncommitted, record, Affected::default()).await;
         // Unlike a commit, a poll waits for the disks.
         polled = outcome::poll(net, id, partners).await;
     }

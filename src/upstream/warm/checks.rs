@@ -70,10 +70,7 @@ async fn check(net: &Net, stats: &WorkerStats, number: u8, db: usize) {
 async fn enter(net: &Net, number: u8) -> Guard<'_> {
     let mut ticket;
     loop {
-        let Some(partition) = net.worker().state.keyspace.try_enter(number) else {
-            net.give_way().await;
-            continue;
-        };
+        let partition = net.worker().enter(number).await;
         ticket = await_visit(&partition, Mode::Write)
             .or_else(|| partition.is_paused.then(|| partition.unsettled.ticket()));
         let Some(ticket) = &mut ticket else { return partition };

@@ -154,7 +154,7 @@ fn a_wait_for_locks_shortens_no_ttl() {
     assert_eq!(holder.recv().expect("a reply").int(), Some(1));
     let expiries = distinct(&in_multi(&mut client, "PEXPIRETIME #", &keys));
     assert!(
-        expiries.len() == 1 && expiries.iter().all(|ms| ms - 600_000 > sent_ms + 800),
+        expiries.len() == 1 && expiries.iter().all(|ms| ms - 600_000 > sent_ms + 900),
         "{expiries:?} {sent_ms}"
     );
 }

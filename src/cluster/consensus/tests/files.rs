@@ -26,6 +26,8 @@ fn all_nodes_restart_from_their_files() {
             // A node's knowledge of what is committed may be one step behind.
             assert!(node.metadata().borrow().copies >= 2);
         }
+        // One election may follow another.
+        while cluster.leader().await.confirm_quorum().await.is_err() {}
         copies(&cluster.leader().await, 4).await;
         cluster.agree(Change::Copies(5)).await;
     });
