@@ -11,13 +11,14 @@
 mod backlog;
 pub(crate) mod bundled;
 mod fetching;
+pub(crate) mod guests;
 pub(super) mod held;
 pub(crate) mod large;
 mod relayed;
 
 use super::dedup::{Forgotten, recall};
 use super::header::{FOLLOWS, IMPORTS, Kind, NO_TOUCH, RequestHeader, TRACKS};
-use super::{here, network};
+use super::here;
 use crate::broadcast::settings;
 use crate::cluster::link::{Frame, LARGE_BYTES, Sender};
 use crate::cluster::metadata::NodeId;
@@ -32,7 +33,7 @@ use crate::state::cluster::LeaseCheck;
 use crate::state::pubsub::tracking::Author;
 use crate::state::replication::Waits;
 use crate::state::sync::ticket::Ticket;
-use crate::state::transaction::{Ask, WaitId, encode};
+use crate::state::transaction::WaitId;
 use crate::state::warm::Fetches;
 use crate::transaction::participant;
 use crate::transport::data::{FORGOTTEN, NOT_BEFORE, NOT_UNDERSTOOD};
@@ -77,26 +78,6 @@ impl Refused {
             }
             Refused::Unheard => sender.refuse(id, "nobody listens"),
         }
-    }
-}
-
-/// Handles a message about a guest: a blocked client of the peer that waits in this node's queues. Guests are removed
-/// when their link ends.
-pub(crate) async fn host(peer: Rc<RefCell<Peer>>, sender: Sender, Frame { id, payload, .. }: Frame) {
-    let (worker, ask) = (Rc::clone(&peer.borrow().worker), postcard::from_bytes(&payload));
-    // The payload would pin the link's buffer while this waits, which may be as long as a script holds a partition.
-    drop(payload);
-    match ask {
-        Ok(Ask::Queue(asked)) if sender.closed().is_none() => {
-            peer.borrow_mut().guests.insert(asked.id);
-            let respond = Box::new(move |answer| sender.reply(id, &encode(&answer)));
-            participant::guests::queue(&network::of(&worker), asked, respond).await;
-        }
-        Ok(Ask::Leave(guest)) => {
-            peer.borrow_mut().guests.remove(&guest);
-            participant::guests::leave(&worker, guest);
-        }
-        _ => sender.refuse(id, NOT_UNDERSTOOD),
     }
 }
 
@@ -312,6 +293,9 @@ impl Peer {
         if flow == Flow::Next && !self.client.is_refused() {
             self.lease.is_due = true;
             self.answered.push(id);
+            if self.client.peer().is_some_and(|peer| peer.may_have_guest) {
+                self.dismiss_if_served(asker);
+            }
         }
         self.answered_bytes += self.out.len();
         self.relayed.add(self.out.len());

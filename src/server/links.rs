@@ -12,7 +12,7 @@ use crate::replication::receiver::Applier;
 use crate::replication::{eviction, wait, wait_logged};
 use crate::routing::header::RequestHeader;
 use crate::routing::network;
-use crate::routing::peer::{Peer, bundled, host, large};
+use crate::routing::peer::{Peer, bundled, guests, large};
 use crate::state::State;
 use crate::state::cluster::awaited::Linked;
 use crate::state::cluster::busy;
@@ -126,9 +126,7 @@ impl Handler for Receiver {
                 let linked = Rc::clone(&self.linked);
                 self.worker.tasks.spawn(take_part(Rc::clone(&self.worker), sender.clone(), frame, linked));
             }
-            kind::GUEST => {
-                spawn_local(host(Rc::clone(&self.peer), sender.clone(), frame));
-            }
+            kind::GUEST => guests::take(&self.peer, sender, frame),
             kind::PULL => {
                 let state = Arc::clone(&self.worker.state);
                 spawn_local(crate::export::pull::answer(state, sender.clone(), frame));

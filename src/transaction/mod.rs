@@ -127,8 +127,8 @@ pub(crate) async fn census(net: &Net, queries: Vec<Query>) -> Option<Vec<ByteBuf
     }
 }
 
-/// Runs `task` in the background, but begins it now: its messages then precede those of the client's next request.
-fn begin_now(net: &Net, mut task: Task<'static, ()>) {
+/// Runs `task` in the background, but begins it now, so that its first step precedes the next request.
+pub(crate) fn begin_now(net: &Net, mut task: Task<'static, ()>) {
     if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
         net.spawn(task);
     }

@@ -12,6 +12,7 @@ mod sweep;
 mod undo;
 mod watch;
 mod without_requests;
+mod workers;
 
 use shoal_testkit::Server;
 use shoal_testkit::resp::Client;

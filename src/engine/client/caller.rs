@@ -42,6 +42,8 @@ pub struct Peer {
     pub(crate) is_validated: bool,
     /// Whether a replica may answer it: see `routing/nearby.rs`.
     pub(crate) reads_copy: bool,
+    /// Set if its command can block, so that it may be an attempt for a guest of this node.
+    pub(crate) may_have_guest: bool,
     /// Set with `refused` if the request has a script that needs keys of other partitions.
     pub(crate) strayed: Option<Box<Distributed>>,
 }
@@ -60,6 +62,7 @@ impl Default for Peer {
             holds: false,
             is_validated: false,
             reads_copy: false,
+            may_have_guest: false,
             strayed: None,
         }
     }

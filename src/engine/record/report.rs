@@ -7,6 +7,7 @@
 //! Most requests have nothing to report but their time, hits and misses. These are written as a *brief* report of fixed size.
 
 use super::{Cost, hot_keys, memcached_errors};
+use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::engine::client::{Client, Waiting};
 use crate::engine::context::RequestContext;
@@ -18,6 +19,7 @@ use crate::ordered::ColdSort;
 use crate::state::State;
 use crate::state::memcache::Count;
 use crate::state::stats::{Counter, WorkerStats};
+use crate::state::transaction::WaitId;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::resp::{Args, OwnedArgs};
 use smallvec::SmallVec;
@@ -88,6 +90,8 @@ enum Event<'a> {
     Held(u64),
     /// Sent only to a node that has asked for it.
     Unchanged(Unchanged),
+    /// This node has taken the request's guest out of its queues.
+    Left(NodeId, WaitId),
 }
 
 /// How many keys or partitions a read has covered, and for how long all of them had been unchanged.
@@ -224,6 +228,19 @@ impl Report {
     /// The holds of the request's notices.
     pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
         self.events().filter_map(|event| if let Event::Held(hold) = event { Some(hold) } else { None })
+    }
+
+    /// Notes that `node` has taken this `guest` out of its queues.
+    pub(crate) fn note_left(&mut self, node: NodeId, guest: WaitId) {
+        self.add(&Event::Left(node, guest));
+    }
+
+    /// The node that has done so, if any.
+    pub(crate) fn left(&self, guest: WaitId) -> Option<NodeId> {
+        self.events().find_map(|event| match event {
+            Event::Left(node, other) if other == guest => Some(node),
+            _ => None,
+        })
     }
 
     /// Notes what a part of a read has found `unchanged`.
@@ -476,7 +493,7 @@ impl<'t> Tally<'t> {
                     stats.commands[row.id].rejected.add(1);
                 }
             }
-            Event::Held(_) | Event::Unchanged(_) => {}
+            Event::Held(_) | Event::Unchanged(_) | Event::Left(..) => {}
             Event::Failed => self.has_failed = true,
             Event::Error { start, is_made_up } => state.count_error_in(stats, self.db, start, is_made_up),
             Event::Counted(index, grown) => {

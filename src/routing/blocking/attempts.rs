@@ -3,6 +3,7 @@
 use super::{Ended, Wait, shape};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::engine::admit::permission;
+use crate::engine::client::Client;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Part, Parts, Target};
 use crate::engine::record::{self, report::Report};
@@ -43,7 +44,9 @@ impl PendingRequest<'_> {
         let net = network::of(self.worker);
         let shared = Arc::clone(&self.client.shared);
         let attempts = Attempts { pending: self, row, args };
-        let Err(ended) = Wait::new(&net, attempts, &shared, db, row.command, args.into()).run(db).await;
+        let mut wait = Wait::new(&net, attempts, &shared, db, row.command, args.into());
+        let Err(ended) = wait.run(db).await;
+        wait.end();
         let mut out = Output::new(self.request.caller.proto);
         match ended {
             Ended::Answered(reply) => {
@@ -91,6 +94,10 @@ impl PendingRequest<'_> {
 }
 
 impl Attempts<'_, '_> {
+    pub(super) fn client(&mut self) -> &mut Client {
+        self.pending.client
+    }
+
     /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions runs as
     /// a distributed transaction. The future is boxed, as it is large.
     pub(super) fn make(&mut self, requests: Vec<OwnedArgs>, has_waited: bool) -> Task<'_, Vec<Vec<u8>>> {

@@ -5,6 +5,7 @@
 //! deadline of any request.
 
 use crate::cluster::metadata::NodeId;
+use crate::engine::record::report::Report;
 use crate::ordered::VecSet;
 use crate::state::transaction::{Answer, Ask, Awaited, Question, Queued, Queueing, WaitId};
 use crate::transaction::{Net, Task, participant};
@@ -125,6 +126,13 @@ impl<'a> Queues<'a> {
             false
         });
         if self.open.len() < before { Poll::Ready(ready) } else { Poll::Pending }
+    }
+
+    /// Notes which node has served the request, and so need not be told that it leaves, by the `report` on its last attempt.
+    pub(super) fn note_served(&mut self, report: &Report) {
+        if let Some(node) = report.left(self.id) {
+            self.visited.remove(&node);
+        }
     }
 
     /// Groups `keys` by their primary.

@@ -1,7 +1,7 @@
 //! Keeps *guests*, the blocked requests that their clients' nodes run, in the queues of this node's keys
 //! (`state/clients/guests.rs`), and answers those nodes.
 //!
-//! A guest stays until its node says that it has left, or their link ends. Nothing here takes an element, so any
+//! A guest stays until it is served, its node says that it has left, or their link ends. Nothing here takes an element, so any
 //! message may be lost or repeated.
 
 mod porter;
@@ -82,7 +82,15 @@ fn answer_if_awake(net: &Net, stay: &Rc<Stay>) {
     net.spawn(Box::pin(async move { respond(look(&own_net, &stay, row, &asked).await) }));
 }
 
-/// [`leave`] for a guest whose link has ended. Its node may have asked again over a new link, and waits for that answer.
+/// Whether one successful attempt is all that a guest makes here. A reader of several streams may make one for each.
+pub(crate) fn takes_once(worker: &Worker, id: WaitId) -> bool {
+    worker.guests.borrow().stays.get(&id).is_some_and(|stay| {
+        let waiters = stay.waiters.borrow();
+        waiters.len() == 1 || waiters.values().any(|waiter| waiter.pops)
+    })
+}
+
+/// [`leave`] for a guest whose node has not asked for that. It may wait for an answer, as after asking again over a new link.
 pub(crate) fn expel(worker: &Worker, id: WaitId) {
     let question = worker.guests.borrow().stays.get(&id).and_then(|stay| stay.question.take());
     leave(worker, id);

@@ -253,12 +253,15 @@ pub(crate) fn is_promised(cx: &Cx, args: Args, key: &[u8]) -> bool {
 #[inline]
 pub(crate) fn take_turn(
     state: &State,
-    client: &Client,
+    client: &mut Client,
     command: &Command,
     args: Args,
     held: &Held<'_>,
 ) -> Option<Ticket> {
-    if command.flags.has(flag::BLOCKING) && client.is_peer() {
+    if command.flags.has(flag::BLOCKING)
+        && let Some(peer) = client.peer_mut()
+    {
+        peer.may_have_guest = true;
         return redeem(state, client, command, args, held);
     }
     if behind::may_wait(held) { behind::of_command(state, client, command, args, held) } else { None }
