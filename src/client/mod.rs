@@ -24,6 +24,7 @@ use crate::config::to_path;
 use crate::memory::{self, Copies};
 use crate::os;
 use crate::tls::ServerName;
+use crate::transport::names::{self, Host};
 use crate::transport::outgoing;
 use bytes::{Buf, BytesMut};
 use shoal_protocol::resp::{FrameScanner, OwnedArgs, Reply};
@@ -130,11 +131,16 @@ impl Client {
     /// Connects and logs in.
     pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Client, ClientError> {
         let Endpoint { address: Address { host, port }, source, login, tls, timeout } = endpoint;
+        let mut targets = Vec::new();
+        if !endpoint.address.is_socket() {
+            // The timeout is for the server, and a name server may take longer.
+            targets = names::resolve(Host::Server, host, *port).await.map_err(ClientError::Connect)?;
+        }
         let connecting = async {
             if endpoint.address.is_socket() {
                 return Ok(Client::over(os::connect_unix_async(&to_path(host)).await?, *timeout));
             }
-            let stream = outgoing::connect(source, (&**host, *port)).await?;
+            let stream = outgoing::connect(source, &targets).await?;
             stream.set_nodelay(true)?;
             let peer = stream.peer_addr().ok().map(|peer| Arc::new(peer.ip()));
             let Some(tls) = tls else { return Ok(Client { peer, ..Client::over(stream, *timeout) }) };

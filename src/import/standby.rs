@@ -9,11 +9,11 @@ use crate::state::export::standby::{HELLO, OFFER, Offer, Site};
 use crate::state::import::{Phase, Record};
 use crate::state::{State, unix_ms};
 use crate::text::error_code::ErrorCode;
+use crate::transport::names::{self, Host};
 use shoal_protocol::resp::Reply;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 /// How often the site is asked for its nodes while the link works, and while it does not.
@@ -86,7 +86,7 @@ async fn has_node(site: &Site, address: &Address) -> bool {
 }
 
 async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
-    timeout(SILENCE, lookup_host((host, port))).await.into_iter().flatten().flatten().collect()
+    names::resolve(Host::Server, host, port).await.unwrap_or_default()
 }
 
 /// Keeps the site's nodes on record, and points `shard` at another once the site has lost the one that it follows. That

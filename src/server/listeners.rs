@@ -297,8 +297,15 @@ fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec
         return Err(os::address_in_use());
     }
     let acceptors = if os::SPREADS_CONNECTIONS { sockets.len() } else { 1 };
-    for (index, worker) in sockets.iter_mut().take(acceptors).enumerate() {
-        worker.push(listen::bind(at, backlog, is_own || index > 0)?);
+    let mut first = listen::bind(at, backlog, is_own)?;
+    // gVisor shares a port only if asked before the bind. By now it is known that no other process has this one.
+    if !is_own && os::SPREADS_CONNECTIONS && listen::bound(at, true).is_err() {
+        drop(first);
+        first = listen::bind(at, backlog, true)?;
+    }
+    sockets[0].push(first);
+    for worker in &mut sockets[1..acceptors] {
+        worker.push(listen::bind(at, backlog, true)?);
     }
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! Connects to the machines of other nodes, at the pace that `state/cluster/dialing.rs` sets for all tasks together.
 
+use super::names::{self, Host};
 use super::outgoing;
 use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
 use crate::state::cluster::dialing::{Route, Turn};
+use crate::text::address::Address;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// The least time that one task gives an attempt before it makes another.
@@ -36,7 +37,9 @@ pub(super) async fn paced<T>(
 /// are made beside the first.
 async fn connect(state: &State, route: &Route, address: &str) -> io::Result<TcpStream> {
     let source = state.config.text(id::BIND_SOURCE_ADDR);
-    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let (name, port) =
+        Address::split(address).ok_or_else(|| io::Error::other("an address without a port"))?;
+    let addresses = names::resolve(Host::Node, name, port).await?;
     let attempt = || outgoing::connect(&source, &addresses[..]);
     let next_turn = || async {
         sleep(ATTEMPT_TIME).await;

@@ -6,6 +6,7 @@ pub(crate) mod clones;
 pub(crate) mod control;
 pub(crate) mod data;
 mod dialing;
+pub(crate) mod names;
 pub(crate) mod outgoing;
 pub(crate) mod relay;
 pub(crate) mod renewal;

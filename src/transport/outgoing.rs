@@ -1,17 +1,18 @@
 //! Opens all TCP connections of a node, so that they come from `bind-source-addr`.
 
+use super::names::{self, Host};
 use std::io;
 use std::net::SocketAddr;
-use tokio::net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 
-/// Connects to the first address of `target` that answers, from the host `source` unless that is empty.
-pub(crate) async fn connect(source: &str, target: impl ToSocketAddrs) -> io::Result<TcpStream> {
+/// Connects to the first of the `targets` that answers, from the host `source` unless that is empty.
+pub(crate) async fn connect(source: &str, targets: &[SocketAddr]) -> io::Result<TcpStream> {
     if source.is_empty() {
-        return TcpStream::connect(target).await;
+        return TcpStream::connect(targets).await;
     }
-    let sources: Vec<SocketAddr> = lookup_host((source, 0)).await.map_err(unusable)?.collect();
+    let sources = names::resolve(Host::Node, source, 0).await.map_err(unusable)?;
     let mut failure = unusable("it has another version of IP than the other side");
-    for target in lookup_host(target).await? {
+    for &target in targets {
         let Some(source) = sources.iter().find(|source| source.is_ipv4() == target.is_ipv4()) else {
             continue;
         };

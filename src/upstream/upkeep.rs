@@ -102,13 +102,13 @@ fn follow_name(pool: &Pool, server: &Server) {
         server.pipelines.iter().for_each(|pipeline| pipeline.close_privates("its name has another address"));
         pool.rearranged.send_replace(());
     }
-    // A lookup takes a thread, so no other begins while it hangs.
+    // One worker at a time looks it up.
     let claim = |due_ms| (due_ms <= unix_ms()).then_some(i64::MAX);
     if stats.next_lookup_ms.try_update(Relaxed, Relaxed, claim).is_ok() {
         let (stats, host) = (Arc::clone(stats), server.address.host.clone());
         spawn_local(async move {
-            if let Ok(found) = tokio::net::lookup_host((host, 0)).await {
-                stats.note_addresses(found.map(|address| address.ip()).collect());
+            if let Ok(found) = crate::transport::names::look_up(&host).await {
+                stats.note_addresses(found);
             }
             stats.next_lookup_ms.store(unix_ms() + LOOKUP_INTERVAL_MS, Relaxed);
         });

@@ -12,3 +12,4 @@ mod overload;
 mod paused;
 mod probation;
 mod recovery;
+mod surroundings;

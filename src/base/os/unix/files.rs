@@ -53,7 +53,13 @@ pub fn file_id(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Makes a file, or the names in a directory, last through a power cut.
 pub fn sync_path(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    match File::open(path)?.sync_all() {
+        // Some shared folders and network file systems cannot sync a directory.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOTSUP)) && path.is_dir() => {
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 /// Locks a file until it is closed. Others can still read it.
