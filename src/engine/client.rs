@@ -153,8 +153,6 @@ pub struct Client {
     pub(crate) greeting: Option<Box<crate::state::export::Greeting>>,
     /// Whether its request runs again, after a wait for the feeds of followers.
     pub(crate) has_awaited_feeds: bool,
-    /// Whether its last blocking request on keys of other nodes had to wait.
-    pub(crate) has_waited: bool,
     /// Whether it is exempt from CLIENT PAUSE.
     pub(crate) is_unpaused: bool,
     /// Channels, patterns and shard channels subscribed to.
@@ -243,7 +241,6 @@ impl Client {
             export: Default::default(),
             greeting: None,
             has_awaited_feeds: false,
-            has_waited: false,
             is_unpaused: false,
             subscriptions: Subscriptions::default(),
             tracking: None,

@@ -4,7 +4,6 @@
 //! request joins the wait queues of its keys as a guest (`queues.rs`), until a node wakes it. So an element is popped only
 //! right after this node has checked that the client is still connected.
 //!
-//! A worker that had to wait for its last job will probably wait again, so it joins the queues in the message of its first attempt.
 //! Keys of several partitions are asked one by one (`shape.rs`).
 //!
 //! A future takes the memory of its largest state, and thousands of clients may be blocked for hours. So all futures from
@@ -140,9 +139,7 @@ impl<'a, 'p> Wait<'a, 'p> {
 
     /// Leaves the queues.
     fn end(mut self) {
-        let client = self.tries.attempts.client();
-        client.has_waited = self.tries.has_waited;
-        self.queues.note_served(&client.report);
+        self.queues.note_served(self.tries.attempts.report());
     }
 
     /// Works out the shape of the request, and its separate request for each key.
@@ -189,15 +186,7 @@ impl<'a, 'p> Wait<'a, 'p> {
     /// Makes the first attempt, before any waiting.
     async fn begin(&mut self, may_block: bool) -> Result<(), Ended> {
         match self.shape {
-            _ if !self.is_split => {
-                if may_block
-                    && self.tries.attempts.client().has_waited
-                    && matches!(self.shape, Shape::Pop | Shape::Move)
-                {
-                    self.queues.ask_for_next(&self.keys);
-                }
-                self.whole().await
-            }
+            _ if !self.is_split => self.whole().await,
             Shape::Whole | Shape::Budgeted => self.whole().await,
             Shape::Move => {
                 if self.first_look().await?.ready.is_empty() {

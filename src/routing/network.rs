@@ -11,7 +11,6 @@ use crate::transport::data::{is_down, kind, link, link_soon, open_link};
 use crate::worker::REQUEST_TIMEOUT;
 use crate::worker::Worker;
 use bytes::Bytes;
-use futures_util::future::{Either, FutureExt, ready};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -53,13 +52,7 @@ async fn is_cut_off(state: &State) {
 /// Asks [`Question::Next`]. Each blocked client keeps this future, so it must be small, and watches neither the map nor
 /// the lease. The request watches the map, and `connection/cut_off.rs` the lease.
 fn ask_for_next(worker: &Rc<Worker>, node: NodeId, payload: Vec<u8>) -> Task<'_, Answer> {
-    let mut sending =
-        Box::pin(async move { link(worker, node).await?.try_request(kind::GUEST, &payload).ok() });
-    // On an open link it leaves now, together with an attempt that follows.
-    let sent = match (&mut sending).now_or_never() {
-        Some(sent) => Either::Left(ready(sent)),
-        None => Either::Right(sending),
-    };
+    let sent = Box::pin(async move { link(worker, node).await?.try_request(kind::GUEST, &payload).ok() });
     Box::pin(async move {
         let Some(reply) = sent.await else { return Answer::Elsewhere };
         decode(reply.await)

@@ -313,7 +313,7 @@ impl Stats {
         self.commands_processed() + self.sum(|worker| &worker.reported)
     }
 
-    /// The commands that have run here, for whichever node's clients and scripts.
+    /// The commands of this node's clients, and those that it has run for others, with those of their scripts.
     pub(crate) fn own_commands(&self) -> u64 {
         let of_gateways = self.of_gateways.get().map_or(0, |set| set.processed());
         self.activity().saturating_sub(of_gateways) + self.sum(|worker| &worker.reported_calls)

@@ -179,13 +179,14 @@ pub fn run(cx: &mut Cx, script: &Script, request: Args, keys: Args, args: Args) 
         began_ms,
         checked_ns,
         calls: 0,
+        all_calls: 0,
         called_ms: began_ms,
         script,
         request,
     };
     let ended =
         script.vm.call(&mut run, script.function, script.name, script.style, (keys, args), &mut reply);
-    let calls = run.calls.into();
+    let calls = run.all_calls;
     drop(run);
     crate::engine::place::used::count_calls(cx, db, calls);
     if cx.keys.looks_only && cx.keys.has_strayed() {
@@ -222,6 +223,8 @@ struct Run<'x, 's, 'c> {
     /// How many commands on keys it has called, and the Unix time after the last.
     calls: u32,
     called_ms: i64,
+    /// How many commands have run here, with keys or without.
+    all_calls: u64,
     script: &'x Script<'x>,
     request: Args<'x>,
 }
@@ -337,6 +340,7 @@ impl Run<'_, '_, '_> {
             RequestContext { state, stats, client: &mut *cx.client, out, clock: &mut *cx.clock, pause: None };
         let Some((remote, suspend)) = self.remote.as_ref().zip(pause).filter(|_| is_remote) else {
             run::inner(&mut context, row, args, &mut *cx.keys);
+            self.all_calls += 1;
             if row.only_key > 0 || !is_keyless(command) {
                 self.calls = self.calls.saturating_add(1);
                 self.called_ms = context.clock.unix_ms;

@@ -3,7 +3,6 @@
 use super::{Ended, Wait, shape};
 use crate::command::connection::tracking::remember_elsewhere;
 use crate::engine::admit::permission;
-use crate::engine::client::Client;
 use crate::engine::place::distributed::Distributed;
 use crate::engine::place::forwarded::{Form, Part, Parts, Target};
 use crate::engine::record::{self, report::Report};
@@ -94,8 +93,9 @@ impl PendingRequest<'_> {
 }
 
 impl Attempts<'_, '_> {
-    pub(super) fn client(&mut self) -> &mut Client {
-        self.pending.client
+    /// The report on the latest attempt.
+    pub(super) fn report(&self) -> &Report {
+        &self.pending.client.report
     }
 
     /// Runs the `requests`, and returns their answers. The list may end early with an error. A request on several partitions runs as

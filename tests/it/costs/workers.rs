@@ -1,11 +1,15 @@
-//! A worker that waits at another node takes few messages for a job, and goes to the back of the queue afterwards.
+//! A worker that waits at another node takes few messages for a job, and overtakes no slower one.
 
+use std::time::Duration;
+
+use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::Meter;
 use crate::harness::asking::{reply_text, says};
-use crate::harness::cluster::{Cluster, key_at};
+use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::leases::LONGEST_LEASE;
+use crate::harness::{node, text};
 
 fn start() -> (Cluster, String) {
     let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE, "--region-auto", "no"]);
@@ -21,7 +25,7 @@ fn await_blocked(cluster: &Cluster, producer: &mut Client, queue: &str, count: u
 }
 
 #[test]
-fn a_worker_joins_the_queue_with_its_first_attempt_and_leaves_it_with_its_last() {
+fn a_worker_leaves_its_queues_with_the_attempt_that_gets_its_job() {
     let (cluster, queue) = start();
     let (mut worker, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
     let mut meter = Meter::new(&cluster.nodes);
@@ -39,43 +43,59 @@ fn a_worker_joins_the_queue_with_its_first_attempt_and_leaves_it_with_its_last()
                 assert_eq!(says(&mut producer, &format!("LPUSH {queue} job")), ":1");
                 assert!(worker.recv().expect("a job").to_string().contains("job"));
             };
-            // The messages of this node: the first attempt, the test's RPOP, the push, and the second attempt.
-            meter.during(&mut job).round_trips <= 4 && meter.during(&mut job).messages <= 13
+            // The messages of this node: an attempt, the joining, the test's RPOP, the push, and another attempt.
+            meter.during(&mut job).round_trips <= 5
         });
     }
+}
+
+/// A gateway with a worker that is blocked in `request`, in the queue of `key`. The gateway stands still, so the worker is slow to fetch its job.
+fn slow_worker(cluster: &Cluster, request: &str, key: &str) -> (Server, Client) {
+    let gateway =
+        node(&["--gateway", "yes", "--workers", "1", "--join", &cluster.nodes[0].resp_addr().to_string()]);
+    cluster.await_that("it does not serve", || says(&mut gateway.connect(), &format!("RPOP {key}")) == "nil");
+    let mut worker = gateway.connect();
+    worker.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
+    await_blocked(cluster, &mut gateway.connect(), key, 1);
+    signal(&gateway, "STOP");
+    (gateway, worker)
+}
+
+/// Gives `worker` the time to take a job that is not its own, and then lets the `gateway` go on.
+fn resume(gateway: &Server, worker: &mut Client) {
+    let early = worker.recv_within(Duration::from_millis(100)).expect("still connected");
+    signal(gateway, "CONT");
+    assert_eq!(early, None);
+}
+
+fn job(worker: &mut Client) -> String {
+    text(&worker.recv().expect("a job").items()[1])
 }
 
 #[test]
 fn a_worker_that_asks_again_at_once_does_not_keep_its_place() {
     let (cluster, queue) = start();
-    let mut producer = cluster.nodes[0].connect();
-    let [mut eager, mut other] = [0, 0].map(|at| cluster.nodes[at].connect());
-    let pop = format!("BLPOP {queue} 0\r\n");
-    for _ in 0..50 {
-        eager.send_raw(pop.repeat(2).as_bytes()).expect("sent");
-        await_blocked(&cluster, &mut producer, &queue, 1);
-        other.send_raw(pop.as_bytes()).expect("sent");
-        await_blocked(&cluster, &mut producer, &queue, 2);
-        assert_eq!(says(&mut producer, &format!("RPUSH {queue} a b c")), ":3");
-        let job = |worker: &mut Client| worker.recv().expect("a job").items()[1].to_string();
-        assert_eq!([job(&mut eager), job(&mut other), job(&mut eager)], [r#""a""#, r#""b""#, r#""c""#]);
-    }
+    let (mut eager, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    let pop = format!("BLPOP {queue} 0");
+    eager.send_raw(format!("{pop}\r\n{pop}\r\n").as_bytes()).expect("sent");
+    await_blocked(&cluster, &mut producer, &queue, 1);
+    let (gateway, mut slow) = slow_worker(&cluster, &pop, &queue);
+    assert_eq!(says(&mut producer, &format!("RPUSH {queue} a b c")), ":3");
+    assert_eq!(job(&mut eager), "a");
+    resume(&gateway, &mut eager);
+    assert_eq!([job(&mut slow), job(&mut eager)], ["b", "c"]);
 }
 
 #[test]
-fn a_worker_that_has_waited_still_gets_errors_and_jobs_that_are_there() {
+fn a_move_that_is_woken_waits_for_the_worker_that_its_destination_has_woken_before() {
     let (cluster, queue) = start();
-    let (mut worker, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[2].connect());
-    for (prepare, request, reply) in [
-        ("SET # 1", "BLPOP # 0", "-WRONGTYPE"),
-        ("RPUSH # a", "BLMPOP 0 1 # SIDEWAYS", "-ERR syntax"),
-        ("RPUSH # a", "BLMPOP 0 1 # LEFT COUNT 0", "-ERR count"),
-        ("RPUSH # a b", "BLPOP # 0", "["),
-    ] {
-        assert_eq!(says(&mut worker, &format!("BLPOP {queue} 0.01")), "nil[]");
-        says(&mut producer, &prepare.replace('#', &queue));
-        let got = says(&mut worker, &request.replace('#', &queue));
-        assert!(got.starts_with(reply), "{request}: {got}");
-        assert_eq!(says(&mut producer, &format!("DEL {queue}")), ":1", "{request}");
-    }
+    let (mut mover, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    let source = format!("{{{queue}}}:source");
+    mover.send(&["BLMOVE", &source, &queue, "LEFT", "RIGHT", "0"]).expect("sent");
+    await_blocked(&cluster, &mut producer, &source, 1);
+    let (gateway, mut slow) = slow_worker(&cluster, &format!("BRPOP {queue} 0"), &queue);
+    assert_eq!(says(&mut producer, &format!("LPUSH {queue} first")), ":1");
+    producer.send(&["LPUSH", &source, "second"]).expect("sent");
+    resume(&gateway, &mut mover);
+    assert_eq!([job(&mut slow), text(&mover.recv().expect("a job"))], ["first", "second"]);
 }

@@ -23,6 +23,7 @@ use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Call, End, KeyLocks, Step, Work, fingerprint};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
+use smallvec::SmallVec;
 
 /// Whether any key of the `held` partitions may belong to its blocked clients.
 #[inline(always)]
@@ -56,6 +57,40 @@ pub(crate) fn of_command(
         partition.promises.with(Some(fingerprint(db, key)), |all| {
             Some(all.filter(|promise| competes || promise.taker.is_none()).last()?.hold.ticket())
         })
+    })
+}
+
+/// The same for a pop that has a promise, and so waits only for older ones: a move for those of its destination, and a pop from
+/// several keys until it is known which have elements left.
+pub(super) fn of_promised(
+    state: &State,
+    client: &Client,
+    command: &Command,
+    args: Args,
+    held: &Held<'_>,
+) -> Option<Ticket> {
+    let db = client.db;
+    let since_ns = |author: Author, partition: &Partition, key: &[u8]| {
+        partition.promises.with(Some(fingerprint(db, key)), |all| {
+            all.flat_map(|it| &it.taker).find(|it| it.author == author).map(|it| it.since_ns)
+        })
+    };
+    // No two guests may wait for each other. So each goes by its oldest promise, and by its place in a queue that has woken both.
+    let mut own = SmallVec::<_, 2>::new();
+    spec::visit(command, args, &mut |at, _| {
+        let partition = partition_of(held, state, db, &args[at]);
+        own.extend(partition.and_then(|it| Some((since_ns(client.author, it, &args[at])?, it, &args[at]))));
+    });
+    let oldest_ns = own.iter().map(|(ns, ..)| *ns).min()?;
+    find_in_keys(state, db, command, args, held, |partition, key| {
+        let (author, hold) = partition.promises.with(Some(fingerprint(db, key)), |all| {
+            let older = all.take_while(|it| it.taker.as_ref().is_none_or(|it| it.since_ns < oldest_ns));
+            let (taker, hold) = older.filter_map(|it| Some((it.taker.as_ref()?, &it.hold))).last()?;
+            Some((taker.author, hold.clone()))
+        })?;
+        own.iter()
+            .all(|(_, partition, key)| since_ns(author, partition, key).is_none())
+            .then(|| hold.ticket())
     })
 }
 

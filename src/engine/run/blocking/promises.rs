@@ -291,6 +291,12 @@ fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &
     if own.is_empty() && behind::may_wait(held) {
         return behind::of_command(state, client, command, args, held);
     }
+    if super::pops(command)
+        && behind::may_wait(held)
+        && let Some(ticket) = behind::of_promised(state, client, command, args, held)
+    {
+        return Some(ticket);
+    }
     if ahead.is_none() {
         own.into_iter().for_each(|guest| _ = guest.pass());
     }
