@@ -5,7 +5,7 @@
 //! [`Deployment`](deployment::Deployment) is a server or a whole Redis Cluster. A
 //! [`Pipeline`](pipeline::Pipeline) lets many tasks share a connection. None of them knows the node that it runs in.
 //!
-//! Invariant: every wait ends after the timeout, and the input grows only by bytes that have arrived, up to a limit.
+//! Invariant: every wait for a server ends after the timeout, and the input grows only by bytes that have arrived, up to a limit.
 
 pub(crate) mod deployment;
 pub(crate) mod dialer;
@@ -133,7 +133,7 @@ impl Client {
         let Endpoint { address: Address { host, port }, source, login, tls, timeout } = endpoint;
         let mut targets = Vec::new();
         if !endpoint.address.is_socket() {
-            // The timeout is for the server, and a name server may take longer.
+            // A name server may take longer than the timeout.
             targets = names::resolve(Host::Server, host, *port).await.map_err(ClientError::Connect)?;
         }
         let connecting = async {

@@ -14,11 +14,12 @@ use crate::ordered::{ColdSort, VecMap, VecSet};
 use crate::persistence::origin;
 use crate::text::error_code::ErrorCode;
 use crate::transport::control::ANSWER_TIMEOUT;
+use crate::transport::names::{self, Host};
 use crate::transport::{self, control};
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -290,22 +291,29 @@ impl Membership {
         }
         let is_far = |other: &&Member| ip(&other.host).is_some_and(|ip| !ip.is_loopback());
         let far = map.members.values().find(is_far)?;
-        let host =
-            self.own_address(&far.cluster_address()).ok().filter(|own| !own.is_loopback())?.to_string();
+        let host = self
+            .address_towards(&[SocketAddr::new(ip(&far.host)?, far.cluster_port)])
+            .ok()
+            .filter(|own| !own.is_loopback())?
+            .to_string();
         self.listens_on(&host).then_some(host)
     }
 
     /// This node as a member that `other` can reach.
-    fn as_reached_by(&self, other: &str) -> std::io::Result<Member> {
+    async fn as_reached_by(&self, other: &str) -> std::io::Result<Member> {
         let mut me = self.me.borrow().clone();
         if me.host.is_empty() {
-            me.host = self.own_address(other)?.to_string();
+            me.host = self.own_address(Host::Server, other).await?.to_string();
         }
         Ok(me)
     }
 
     /// The local address from which this node reaches `other`, and at which `other` can thus reach it.
-    pub(super) fn own_address(&self, other: &str) -> std::io::Result<IpAddr> {
+    pub(super) async fn own_address(&self, host: Host, other: &str) -> std::io::Result<IpAddr> {
+        self.address_towards(&names::resolve_address(host, other).await?)
+    }
+
+    fn address_towards(&self, other: &[SocketAddr]) -> std::io::Result<IpAddr> {
         let reach = |from: IpAddr| {
             let probe = UdpSocket::bind((from, 0))?;
             probe.connect(other)?;
@@ -317,7 +325,7 @@ impl Membership {
 
     /// Joins through the cluster address of a member. If `meant` is given, any other node is refused.
     async fn join_at(self: &Rc<Self>, address: &str, meant: Option<NodeId>) -> Result<Tried, Failure> {
-        let me = self.as_reached_by(address)?;
+        let me = self.as_reached_by(address).await?;
         let now_ns = self.now_ns();
         let new_vigil = || {
             // A witness cannot keep data.
@@ -448,7 +456,7 @@ impl Membership {
         let is_alone = self.links.peers().iter().all(|peer| recovery::is_expelled(&map, peer.node))
             && receivers.iter().all(|(name, ..)| requests.failures.contains_key(name));
         if let Some(known) = known.filter(|me| leader == Some(me.id) && is_alone) {
-            let me = self.as_reached_by(&known.cluster_address())?;
+            let me = self.as_reached_by(&known.cluster_address()).await?;
             self.admit(me, known.incarnation).await?;
             return Ok(());
         }
@@ -462,7 +470,7 @@ impl Membership {
     /// Asks the node at `address` to let this one into its cluster, or to register its new process there. If
     /// `meant` is given, any other node is refused.
     async fn ask_to_join(&self, address: &str, meant: Option<NodeId>) -> Result<(), Failure> {
-        let me = self.as_reached_by(address)?;
+        let me = self.as_reached_by(address).await?;
         let known = self.known_process();
         if known != me.incarnation {
             self.state.audience.own.note_restart(known);

@@ -11,14 +11,15 @@ use crate::os;
 use crate::persistence::{aside, file, start};
 use crate::state::cluster::Meeting;
 use crate::state::keyspace::Held;
+use crate::text::address::Address;
 use crate::transport::control::ANSWER_TIMEOUT;
+use crate::transport::names::{self, Host};
 use crate::transport::{self, HANDSHAKE_TIMEOUT, Purpose};
 use crate::worker::tasks::spawn_local;
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -91,7 +92,10 @@ impl Membership {
 
     async fn meet(self: &Rc<Self>, seed: &str) -> Result<(), Failure> {
         let client_address = seed.split_once('@').map_or(seed, |(address, _)| address);
-        let found = lookup_host(client_address).await.ok().and_then(|mut found| found.next());
+        let found = names::resolve_address(Host::Server, client_address)
+            .await
+            .ok()
+            .and_then(|found| found.first().copied());
         let ip = found.ok_or_else(|| format!("Invalid node address specified: {client_address}"))?.ip();
         let map = self.map();
         let mut members = map.members.values().filter(|member| map.is_up(member.id));
@@ -173,7 +177,8 @@ impl Membership {
         }
         let me = self.me.borrow().clone();
         let is_announced = !self.state.config.text(id::CLUSTER_ANNOUNCE_IP).is_empty();
-        let host = if is_announced { me.host } else { self.own_address(address)?.to_string() };
+        let host =
+            if is_announced { me.host } else { self.own_address(Host::Server, address).await?.to_string() };
         let answer =
             link.request(kind::INVITE, &encode(&format!("{host}:{}@{}", me.port, me.cluster_port))?).await?;
         match decode::<Result<u64, String>>(&answer)? {
@@ -235,7 +240,12 @@ impl Membership {
     async fn join_running(self: &Rc<Self>, seed: &str) -> Result<u64, String> {
         let cluster = &self.state.cluster;
         // Until it is admitted, a node serves nothing. So it stays alone if it cannot even connect.
-        let reached = async { Ok::<_, Failure>(self.links.link(&self.find(seed).await?.0, None).await?) };
+        let reached = async {
+            // A lookup may take longer than an attempt to connect.
+            names::look_up(Address::host_of(seed.split_once('@').map_or(seed, |(address, _)| address)))
+                .await?;
+            Ok::<_, Failure>(self.links.link(&self.find(seed).await?.0, None).await?)
+        };
         reached.await.map_err(|why| format!("cannot connect to {seed}: {why}"))?;
         {
             let _alone = self.founding.lock().await;

@@ -14,6 +14,7 @@ use crate::persistence::{aside, start, stop};
 use crate::process::until_due;
 use crate::transport::HANDSHAKE_TIMEOUT;
 use crate::transport::control::{self, ANSWER_TIMEOUT};
+use crate::transport::names;
 use crate::worker::tasks::{erased, spawn_local};
 use crossbeam::sync::WaitGroup;
 use std::cell::Cell;
@@ -170,6 +171,8 @@ impl Membership {
 
     /// Tells the node at the address of `member` to join, if it has no cluster.
     async fn call_stranger(&self, member: &Member) -> Result<(), Failure> {
+        // Whoever has an earlier address of its name is not its successor.
+        names::look_up(&member.host).await?;
         let link = self.connect_as_stranger(&member.cluster_address()).await?;
         let (map, sender) = (self.map(), link.sender());
         match link.peer().cluster {

@@ -298,7 +298,7 @@ fn open_one(at: SocketAddr, backlog: i32, own: &[SocketAddr], sockets: &mut [Vec
     }
     let acceptors = if os::SPREADS_CONNECTIONS { sockets.len() } else { 1 };
     let mut first = listen::bind(at, backlog, is_own)?;
-    // gVisor shares a port only if asked before the bind. By now it is known that no other process has this one.
+    // gVisor shares a port only if asked before the bind. There, a process that binds at this very moment goes unnoticed.
     if !is_own && os::SPREADS_CONNECTIONS && listen::bound(at, true).is_err() {
         drop(first);
         first = listen::bind(at, backlog, true)?;

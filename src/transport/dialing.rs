@@ -6,7 +6,6 @@ use crate::cluster::metadata::NodeId;
 use crate::config::id;
 use crate::state::State;
 use crate::state::cluster::dialing::{Route, Turn};
-use crate::text::address::Address;
 use std::io;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -37,9 +36,8 @@ pub(super) async fn paced<T>(
 /// are made beside the first.
 async fn connect(state: &State, route: &Route, address: &str) -> io::Result<TcpStream> {
     let source = state.config.text(id::BIND_SOURCE_ADDR);
-    let (name, port) =
-        Address::split(address).ok_or_else(|| io::Error::other("an address without a port"))?;
-    let addresses = names::resolve(Host::Node, name, port).await?;
+    let host = if matches!(route, Route::Direct(Some(_), _)) { Host::Node } else { Host::Server };
+    let addresses = names::resolve_address(host, address).await?;
     let attempt = || outgoing::connect(&source, &addresses[..]);
     let next_turn = || async {
         sleep(ATTEMPT_TIME).await;

@@ -4,6 +4,7 @@
 //! So a lookup goes on when its caller gives up, and later callers get its result. While one is slow, they use the name's last
 //! addresses. A lookup that fails quickly is the name server's answer, and ends these.
 
+use crate::text::address::Address;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -14,18 +15,18 @@ use tokio::time::timeout_at;
 
 /// A lookup is slow once it has taken this long.
 const SLOW: Duration = Duration::from_millis(100);
-/// For how long after its last lookup a [server's](Host::Server) addresses are kept.
+/// For how long after they were found a [server's](Host::Server) addresses may be used.
 const RECENT: Duration = Duration::from_secs(60);
 
 /// All threads share the lookups, as each takes a thread for as long as it runs.
 static NAMES: Mutex<BTreeMap<String, Name>> = Mutex::new(BTreeMap::new());
 
 /// What a name stands for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Host {
     /// Any server. Another may have its address by now, so only a recent one is used.
     Server,
-    /// A node of the cluster, whose handshake shows who it is. Its address is kept, as a link may last for months.
+    /// A certain node of the cluster, whose handshake shows whether it is that. Its address is kept, as a link may last for months.
     Node,
 }
 
@@ -33,9 +34,10 @@ pub(crate) enum Host {
 type Outcome = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
 struct Name {
-    host: Host,
-    /// Empty if none are known.
-    last: Vec<SocketAddr>,
+    /// Whether a [node](Host::Node) has it.
+    is_kept: bool,
+    /// Its last addresses, and when they were found.
+    last: Option<(Vec<SocketAddr>, Instant)>,
     was_slow: bool,
     /// When the latest lookup began, or ended if it has.
     at: Instant,
@@ -52,9 +54,9 @@ impl Name {
         self.was_slow = self.at.elapsed() > SLOW;
         self.at = Instant::now();
         match outcome {
-            Ok(found) => self.last.clone_from(found),
+            Ok(found) => self.last = Some((found.clone(), self.at)),
             Err(_) if self.was_slow => {}
-            Err(_) => self.last.clear(),
+            Err(_) => self.last = None,
         }
     }
 }
@@ -67,17 +69,27 @@ pub(crate) async fn resolve(host: Host, name: &str, port: u16) -> io::Result<Vec
     let (outcome, last, until) = join(host, name, |it| {
         (it.outcome.clone(), it.last.clone(), if it.was_slow { it.at } else { it.at + SLOW })
     });
-    let mut found = match timeout_at(until.into(), ended(outcome.clone())).await {
-        Ok(found) => found?,
-        Err(_) if last.is_empty() => ended(outcome).await?,
-        Err(_) => last,
+    let last = last.filter(|(_, at)| host == Host::Node || at.elapsed() < RECENT);
+    let mut found = match last {
+        Some((last, _)) => timeout_at(until.into(), ended(outcome)).await.unwrap_or(Ok(last))?,
+        None => ended(outcome).await?,
     };
     found.iter_mut().for_each(|address| address.set_port(port));
     Ok(found)
 }
 
-/// The present addresses of a server, however long that takes.
+/// [`resolve`] for an `address` with a port.
+pub(crate) async fn resolve_address(host: Host, address: &str) -> io::Result<Vec<SocketAddr>> {
+    let (name, port) =
+        Address::split(address).ok_or_else(|| io::Error::other("an address without a port"))?;
+    resolve(host, name, port).await
+}
+
+/// The present addresses of `name`, however long that takes.
 pub(crate) async fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
+    if let Ok(ip) = name.parse() {
+        return Ok(vec![ip]);
+    }
     let found = ended(join(Host::Server, name, |it| it.outcome.clone())).await?;
     Ok(found.iter().map(SocketAddr::ip).collect())
 }
@@ -85,13 +97,13 @@ pub(crate) async fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
 /// Begins a lookup of `name` unless one runs, and has `read` look at what is known.
 fn join<T>(host: Host, name: &str, read: impl FnOnce(&Name) -> T) -> T {
     let mut names = NAMES.lock();
-    names.retain(|_, it| it.host == Host::Node || it.at.elapsed() < RECENT || it.is_looked_up());
+    names.retain(|_, it| it.is_kept || it.at.elapsed() < RECENT || it.is_looked_up());
     let (done, outcome) = watch::channel(None);
     let at = Instant::now();
     let is_running = names.get(name).is_some_and(Name::is_looked_up);
-    let new = Name { host, last: Vec::new(), was_slow: false, at, outcome: outcome.clone() };
+    let new = Name { is_kept: false, last: None, was_slow: false, at, outcome: outcome.clone() };
     let known = names.entry(name.into()).or_insert(new);
-    known.host = known.host.max(host);
+    known.is_kept |= host == Host::Node;
     if !is_running {
         (known.at, known.outcome) = (at, outcome);
         let name = name.to_owned();

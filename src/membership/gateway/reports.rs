@@ -11,6 +11,7 @@ use crate::server::jobs::Job;
 use crate::state::cluster::gateways::{Profile, Question};
 use crate::state::cluster::load::Load;
 use crate::transaction::participant;
+use crate::transport::names::Host;
 use crate::worker::tasks::spawn_local;
 use std::rc::Rc;
 use std::time::Duration;
@@ -45,8 +46,9 @@ impl Membership {
     async fn report_to(self: Rc<Self>, member: Member) {
         let (cluster, mut address) = (&self.state.cluster, None);
         loop {
-            // This may look up a name, which would delay leases if it were repeated.
-            address = address.or_else(|| self.address_as_seen_by(&member));
+            if address.is_none() {
+                address = self.address_as_seen_by(&member).await;
+            }
             let profile = self.profile_at(address.clone().unwrap_or_default());
             let reporting = async { self.ask(member.id, kind::REPORT, &encode(&profile)?).await };
             let reported: Result<Result<_, Failure>, _> = timeout(2 * cluster.lease_time(), reporting).await;
@@ -60,12 +62,12 @@ impl Membership {
         }
     }
 
-    fn address_as_seen_by(&self, member: &Member) -> Option<String> {
-        let me = self.me.borrow();
-        let announced = Some(me.host.clone()).filter(|host| !host.is_empty());
-        let host =
-            announced.or_else(|| Some(self.own_address(&member.cluster_address()).ok()?.to_string()))?;
-        Some(if me.port == 0 { host } else { format!("{host}:{}", me.port) })
+    async fn address_as_seen_by(&self, member: &Member) -> Option<String> {
+        let Member { mut host, port, .. } = self.me.borrow().clone();
+        if host.is_empty() {
+            host = self.own_address(Host::Node, &member.cluster_address()).await.ok()?.to_string();
+        }
+        Some(if port == 0 { host } else { format!("{host}:{port}") })
     }
 
     fn profile_at(&self, address: String) -> Profile {

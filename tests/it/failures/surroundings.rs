@@ -9,7 +9,7 @@ use shoal_testkit::server::Place;
 use shoal_testkit::{Server, TempDir};
 
 use crate::harness::asking::{ask_node, says};
-use crate::harness::cluster::{Cluster, SETTLES, signal};
+use crate::harness::cluster::{Cluster, SETTLES, key_at, signal};
 use crate::harness::{self, eventually_within};
 
 /// Each file in the directory SYSTEM turns on one oddity, or gives a name under `.test` its address.
@@ -39,8 +39,9 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
     typeof(getaddrinfo) *real = dlsym(RTLD_NEXT, "getaddrinfo");
     if (!name || !strstr(name, ".test")) return real(name, service, hints, found);
     if (is("slow names")) sleep(3);
-    while (is("silent names")) usleep(10'000);
-    char address[64];
+    char address[64], silence[64];
+    snprintf(silence, sizeof silence, "silent names for %d", getpid());
+    while (is(silence)) usleep(10'000);
     return has(name, address) ? real(address, service, hints, found) : EAI_NONAME;
 }
 
@@ -79,6 +80,11 @@ impl System {
 
     fn set(&self, name: &str, text: &str) {
         std::fs::write(self.dir.join(name), text).expect("it is written");
+    }
+
+    /// From now on, the lookups of `node` hang.
+    fn silence_names(&self, node: &Server) {
+        self.set(&format!("silent names for {}", node.pid()), "");
     }
 
     fn command(&self, place: &Place, directives: &[&str]) -> Command {
@@ -125,7 +131,7 @@ fn a_proxy_connects_although_a_lookup_takes_longer_than_its_timeout_and_then_nee
     let name = format!("cache.test:{}", server.resp_addr().port());
     let proxy = system.start(&["--upstream-mode", "proxy", "--upstream", "redis", &name]);
     await_reply(&proxy, "SET key 1", "+OK");
-    system.set("silent names", "");
+    system.silence_names(&proxy);
     assert_ne!(ask_node(&server, "CLIENT KILL TYPE normal"), ":0");
     await_reply(&proxy, "GET key", r#""1""#);
 }
@@ -145,7 +151,8 @@ fn migrate_waits_for_a_slow_name_but_uses_no_address_of_one_that_is_gone() {
     std::fs::rename(system.dir.join("cache.test"), system.dir.join("other.test")).expect("it is renamed");
     // On a busy machine, a lookup may pass for slow.
     harness::eventually("the name is gone", || {
-        migrate(&fastrand::u64(..).to_string(), "cache.test").starts_with("-IOERR")
+        migrate(&fastrand::u64(..).to_string(), "cache.test")
+            .starts_with("-IOERR error or timeout connecting")
     });
     system.set("slow names", "");
     assert_eq!(migrate("last", "other.test"), "+OK");
@@ -159,16 +166,18 @@ fn a_node_in_a_sandbox_has_several_workers_and_still_shares_its_port_with_no_oth
     assert_eq!(ask_node(&node, "CONFIG SET bind \"127.0.0.1 127.0.0.2\""), "+OK");
     assert_eq!(ask_node(&node, "PING"), "+PONG");
     let same_port = Place { addr: place.addr, ..Place::new(other_dir.to_path_buf()).expect("free ports") };
-    let mut second = Server::other(system.command(&same_port, &[]), None, None).expect("it is spawned");
-    assert!(!second.wait(SETTLES).expect("it ends").success());
+    let second = system.command(&same_port, &[]).output().expect("it runs");
+    let said = String::from_utf8_lossy(&[second.stdout, second.stderr].concat()).into_owned();
+    assert!(!second.status.success() && said.contains("in use"), "{said}");
 }
 
 #[test]
 fn files_are_written_and_a_cluster_forms_where_directories_cannot_be_synced() {
     let Some(system) = System::with(&["shared folder"]) else { return };
     let alone = system.start(&["--appendonly", "yes"]);
+    let mut client = alone.connect();
     assert_eq!(
-        ["SET key 1", "SAVE", "WAITAOF 1 0 0"].map(|line| ask_node(&alone, line)),
+        ["SET key 1", "SAVE", "WAITAOF 1 0 0"].map(|line| says(&mut client, line)),
         ["+OK", "+OK", "[:1 :0]"]
     );
     let (cluster, _) = system.cluster();
@@ -176,18 +185,47 @@ fn files_are_written_and_a_cluster_forms_where_directories_cannot_be_synced() {
 }
 
 #[test]
-fn a_gateway_starts_and_a_member_returns_while_names_are_slow() {
+fn a_gateway_needs_no_name_server_when_a_member_returns() {
     let Some(system) = System::with(&[]) else { return };
     let (mut cluster, seeds) = system.cluster();
-    assert_eq!(ask_node(&cluster.nodes[0], "SET key 1"), "+OK");
-    system.set("slow names", "");
-    let gateway = system.start(&["--gateway", "yes", "--join", &seeds[0], &seeds[1], &seeds[2]]);
+    let gateway = system.start(&["--gateway", "yes", "--join", &seeds[0]]);
+    await_reply(&gateway, "SET key 1", "+OK");
+    system.silence_names(&gateway);
     let mut member = cluster.nodes.remove(2);
     signal(&member, "KILL");
     member.wait(SETTLES).expect("it ends");
     cluster.nodes.push(member.start_again().expect("it starts"));
-    for node in [&gateway, &cluster.nodes[2]] {
-        await_reply(node, "GET key", r#""1""#);
-    }
     cluster.settle(3);
+    await_reply(&gateway, &format!("SET {} 1", key_at(&cluster.nodes[2], "key")), "+OK");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_gateway_starts_and_a_member_returns_while_names_are_slow() {
+        let Some(system) = System::with(&[]) else { return };
+        let (mut cluster, seeds) = system.cluster();
+        assert_eq!(ask_node(&cluster.nodes[0], "SET key 1"), "+OK");
+        system.set("slow names", "");
+        let gateway = system.start(&["--gateway", "yes", "--join", &seeds[0], &seeds[1], &seeds[2]]);
+        let mut member = cluster.nodes.remove(2);
+        signal(&member, "KILL");
+        member.wait(SETTLES).expect("it ends");
+        cluster.nodes.push(member.start_again().expect("it starts"));
+        for node in [&gateway, &cluster.nodes[2]] {
+            await_reply(node, "GET key", r#""1""#);
+        }
+        cluster.settle(3);
+    }
+
+    #[test]
+    fn nodes_meet_at_the_first_try_while_names_are_slow() {
+        let Some(system) = System::with(&["slow names"]) else { return };
+        let places = [place(), place()];
+        let nodes = places.each_ref().map(|at| system.start_at(at, &["--cluster-announce-ip", "cache.test"]));
+        let meet = format!("CLUSTER MEET cache.test {} {}", places[1].addr.port(), places[1].cluster_port);
+        assert_eq!(harness::patiently(&mut nodes[0].connect(), &meet).to_string(), "+OK");
+        Cluster { nodes: nodes.into() }.settle(2);
+    }
 }
