@@ -14,7 +14,7 @@ use crate::persistence::{aside, start, stop};
 use crate::process::until_due;
 use crate::transport::HANDSHAKE_TIMEOUT;
 use crate::transport::control::{self, ANSWER_TIMEOUT};
-use crate::transport::names;
+use crate::transport::names::{self, Host};
 use crate::worker::tasks::{erased, spawn_local};
 use crossbeam::sync::WaitGroup;
 use std::cell::Cell;
@@ -171,8 +171,7 @@ impl Membership {
 
     /// Tells the node at the address of `member` to join, if it has no cluster.
     async fn call_stranger(&self, member: &Member) -> Result<(), Failure> {
-        // Whoever has an earlier address of its name is not its successor.
-        names::look_up(&member.host).await?;
+        let called = names::resolve(Host::Server, &member.host, member.cluster_port).await?;
         let link = self.connect_as_stranger(&member.cluster_address()).await?;
         let (map, sender) = (self.map(), link.sender());
         match link.peer().cluster {
@@ -187,7 +186,10 @@ impl Membership {
         spawn_local(link.run(|sender, frame| sender.refuse(frame.id, "not on this link")));
         let answer = timeout(ANSWER_TIMEOUT, sender.request(kind::REJOIN, &question)).await;
         sender.close();
-        if self.leader.borrow().has_proved() && !map.is_up(member.id) {
+        // Whoever has an earlier address of its name is not its successor. The call itself could not wait for a slow lookup.
+        let is_successor =
+            names::look_up(&member.host).await?.iter().any(|ip| called.iter().any(|at| at.ip() == *ip));
+        if is_successor && self.leader.borrow().has_proved() && !self.map().is_up(member.id) {
             self.give_up_disk(member).await?;
         }
         Ok(answer?.map(drop)?)

@@ -2,8 +2,9 @@
 //! Without a compiler, these tests print a message and do nothing.
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::time::Instant;
 
 use shoal_testkit::server::Place;
 use shoal_testkit::{Server, TempDir};
@@ -166,7 +167,14 @@ fn a_node_in_a_sandbox_has_several_workers_and_still_shares_its_port_with_no_oth
     assert_eq!(ask_node(&node, "CONFIG SET bind \"127.0.0.1 127.0.0.2\""), "+OK");
     assert_eq!(ask_node(&node, "PING"), "+PONG");
     let same_port = Place { addr: place.addr, ..Place::new(other_dir.to_path_buf()).expect("free ports") };
-    let second = system.command(&same_port, &[]).output().expect("it runs");
+    let mut second = system.command(&same_port, &[]);
+    let mut second = second.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+    // One that gets the port is ended here, and then fails the test.
+    let until = Instant::now() + SETTLES;
+    eventually_within(2 * SETTLES, "it ends", || {
+        second.try_wait().expect("a status").is_some() || Instant::now() > until && second.kill().is_ok()
+    });
+    let second = second.wait_with_output().expect("its output");
     let said = String::from_utf8_lossy(&[second.stdout, second.stderr].concat()).into_owned();
     assert!(!second.status.success() && said.contains("in use"), "{said}");
 }
