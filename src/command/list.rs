@@ -33,8 +33,14 @@ const PUSHES_FIRST: Inspect =
     Inspect::sparing(|state, _, list, portion| spares(state, list, portion, End::Back));
 const PUSHES_LAST: Inspect =
     Inspect::sparing(|state, _, list, portion| spares(state, list, portion, End::Front));
-const MOVES: Inspect = Inspect::using(|args, at| part_moved(end(&args[3]).ok(), at));
-const MOVES_LAST: Inspect = Inspect::using(|_, at| part_moved(Some(End::Back), at));
+const MOVES: Inspect = Inspect {
+    destination_end: |args| end(&args[4]).ok(),
+    ..Inspect::using(|args, at| part_moved(end(&args[3]).ok(), at))
+};
+const MOVES_LAST: Inspect = Inspect {
+    destination_end: |_| Some(End::Front),
+    ..Inspect::using(|_, at| part_moved(Some(End::Back), at))
+};
 const POPS_SEVERAL: Inspect = Inspect::popping(|args, _| Several::part(args, 1));
 
 /// The commands of this family.

@@ -29,6 +29,7 @@ const MOVES: Inspect = Inspect::using(|args, at| part_used(args, OPTIONS_AT, at)
 const WAITS: Inspect = Inspect {
     timeout: |args| Some((args.get(OPTIONS_AT)?, 1.0)),
     least_elements: |args| Move::parse(args, BLOCKING_OPTIONS_AT).map_or(1, |request| request.least),
+    destination_end: |args| end(&args[4]).ok(),
     ..Inspect::using(|args, at| part_used(args, BLOCKING_OPTIONS_AT, at))
 };
 

@@ -430,9 +430,11 @@ fn serve_one(context: &mut RequestContext, waiter: &Arc<Waiter>, mailed: &mut us
     } else {
         Clash::None
     };
-    if clash == Clash::Ordered {
-        // Ordered transactions on a hot key may never cease. Only a new request can hold them off, so the waiter asks
-        // again.
+    if clash == Clash::Ordered
+        || behind::of_move(context.state, waiter.db, row.command, args, &held, u64::MAX).is_some()
+    {
+        // Ordered transactions on a hot key may never cease, and neither may promises. Only a new request can hold them off, so
+        // the waiter asks again.
         waiter.wait_on();
         waiter.send_on();
         return ReadyKeys::default();

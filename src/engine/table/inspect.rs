@@ -14,6 +14,7 @@ use crate::state::keyspace::partition::Portion;
 use crate::state::warm::listing::Query;
 use crate::store::entry::Entry;
 use crate::store::partial::{Extent, Part, Selection};
+use crate::store::types::list::End;
 use crate::store::types::stream::{Stream, StreamId};
 use crate::store::value::Object;
 use shoal_protocol::resp::{Args, OwnedArgs};
@@ -40,6 +41,8 @@ pub(crate) struct Inspect {
     pub(crate) group_demand: fn(Args<'_>) -> Option<Demand<'_>>,
     /// Whether a request on a key with this entry may run before a blocked one takes its portion: nobody could tell from the replies.
     pub(crate) spares: fn(&State, Args, Option<&Entry>, Portion) -> bool,
+    /// The end of its second key at which a move between lists pushes.
+    pub(crate) destination_end: fn(Args) -> Option<End>,
     /// The part that a request uses of the key at an argument position, unless it needs whole values. Only that travels
     /// between nodes, so the command must describe its changes with [`Keys::replay_as`](crate::engine::keys::Keys::replay_as).
     /// Position 0 stands for the keys that it does not name. It is not asked about keys that it overwrites.
@@ -149,6 +152,7 @@ impl Inspect {
         least_elements: |_| 1,
         group_demand: |_| None,
         spares: |_, _, _, _| false,
+        destination_end: |_| None,
         part_used: None,
         select: |_, _| None,
         takes_from_first: false,

@@ -87,15 +87,18 @@ fn a_worker_that_asks_again_at_once_does_not_keep_its_place() {
 }
 
 #[test]
-fn a_move_that_is_woken_waits_for_the_worker_that_its_destination_has_woken_before() {
+fn a_move_that_is_woken_does_not_push_in_front_of_the_job_of_another_worker() {
     let (cluster, queue) = start();
-    let (mut mover, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
     let source = format!("{{{queue}}}:source");
-    mover.send(&["BLMOVE", &source, &queue, "LEFT", "RIGHT", "0"]).expect("sent");
-    await_blocked(&cluster, &mut producer, &source, 1);
-    let (gateway, mut slow) = slow_worker(&cluster, &format!("BRPOP {queue} 0"), &queue);
-    assert_eq!(says(&mut producer, &format!("LPUSH {queue} first")), ":1");
-    producer.send(&["LPUSH", &source, "second"]).expect("sent");
-    resume(&gateway, &mut mover);
-    assert_eq!([job(&mut slow), text(&mover.recv().expect("a job"))], ["first", "second"]);
+    for node in &cluster.nodes[..2] {
+        let (mut mover, mut producer) = (node.connect(), node.connect());
+        mover.send(&["BLMOVE", &source, &queue, "LEFT", "RIGHT", "0"]).expect("sent");
+        await_blocked(&cluster, &mut producer, &source, 1);
+        let (gateway, mut slow) = slow_worker(&cluster, &format!("BRPOP {queue} 0"), &queue);
+        assert_eq!(says(&mut producer, &format!("LPUSH {queue} first")), ":1");
+        producer.send(&["LPUSH", &source, "second"]).expect("sent");
+        resume(&gateway, &mut mover);
+        assert_eq!([job(&mut slow), text(&mover.recv().expect("a job"))], ["first", "second"]);
+        assert_eq!(says(&mut node.connect(), &format!("DEL {queue}")), ":1");
+    }
 }

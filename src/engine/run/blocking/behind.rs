@@ -23,7 +23,7 @@ use crate::state::sync::ticket::Ticket;
 use crate::state::transaction::{Call, End, KeyLocks, Step, Work, fingerprint};
 use crate::store::hasher::hash;
 use shoal_protocol::resp::{Args, OwnedArgs};
-use smallvec::SmallVec;
+use std::sync::Arc;
 
 /// Whether any key of the `held` partitions may belong to its blocked clients.
 #[inline(always)]
@@ -60,38 +60,31 @@ pub(crate) fn of_command(
     })
 }
 
-/// The same for a pop that has a promise, and so waits only for older ones: a move for those of its destination, and a pop from
-/// several keys until it is known which have elements left.
-pub(super) fn of_promised(
+/// The same for a blocked move that was woken at `since_ns`: it must not push in front of what an older promise has kept for another.
+pub(super) fn of_move(
     state: &State,
-    client: &Client,
+    db: usize,
     command: &Command,
     args: Args,
     held: &Held<'_>,
+    since_ns: u64,
 ) -> Option<Ticket> {
-    let db = client.db;
-    let since_ns = |author: Author, partition: &Partition, key: &[u8]| {
-        partition.promises.with(Some(fingerprint(db, key)), |all| {
-            all.flat_map(|it| &it.taker).find(|it| it.author == author).map(|it| it.since_ns)
-        })
+    let end = (command.inspect.destination_end)(args).filter(|_| may_wait(held))?;
+    let (source, destination) = (&args[1], &args[2]);
+    let partition = partition_of(held, state, db, destination).filter(|_| source != destination)?;
+    let is_in_the_way = |taker: &Taker| {
+        taker.since_ns < since_ns && !matches!(taker.portion, Portion::Element(other) if other != end)
     };
-    // No two guests may wait for each other. So each goes by its oldest promise, and by its place in a queue that has woken both.
-    let mut own = SmallVec::<_, 2>::new();
-    spec::visit(command, args, &mut |at, _| {
-        let partition = partition_of(held, state, db, &args[at]);
-        own.extend(partition.and_then(|it| Some((since_ns(client.author, it, &args[at])?, it, &args[at]))));
-    });
-    let oldest_ns = own.iter().map(|(ns, ..)| *ns).min()?;
-    find_in_keys(state, db, command, args, held, |partition, key| {
-        let (author, hold) = partition.promises.with(Some(fingerprint(db, key)), |all| {
-            let older = all.take_while(|it| it.taker.as_ref().is_none_or(|it| it.since_ns < oldest_ns));
-            let (taker, hold) = older.filter_map(|it| Some((it.taker.as_ref()?, &it.hold))).last()?;
-            Some((taker.author, hold.clone()))
-        })?;
-        own.iter()
-            .all(|(_, partition, key)| since_ns(author, partition, key).is_none())
-            .then(|| hold.ticket())
-    })
+    let ticket = partition.promises.with(Some(fingerprint(db, destination)), |all| {
+        Some(all.filter(|it| it.taker.as_ref().is_some_and(is_in_the_way)).last()?.hold.ticket())
+    })?;
+    // One that pops from both keys may have to let this move go first.
+    let pops_from_both = |waiter: &Arc<Waiter>| {
+        waiter.standing() == Some(Standing::Promised)
+            && table::by_number(waiter.row).command.inspect.takes_from_first
+            && waiter.request.as_args().iter().any(|arg| arg == source)
+    };
+    (!partition.waiters(db, destination).any(pops_from_both)).then_some(ticket)
 }
 
 /// The same for the `queue` of a transaction.

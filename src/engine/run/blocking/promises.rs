@@ -291,9 +291,8 @@ fn redeem(state: &State, client: &Client, command: &Command, args: Args, held: &
     if own.is_empty() && behind::may_wait(held) {
         return behind::of_command(state, client, command, args, held);
     }
-    if super::pops(command)
-        && behind::may_wait(held)
-        && let Some(ticket) = behind::of_promised(state, client, command, args, held)
+    if let Some(since_ns) = own.first().and_then(|guest| guest.promised_ns())
+        && let Some(ticket) = behind::of_move(state, db, command, args, held, since_ns)
     {
         return Some(ticket);
     }
