@@ -102,3 +102,19 @@ fn a_move_that_is_woken_does_not_push_in_front_of_the_job_of_another_worker() {
         assert_eq!(says(&mut node.connect(), &format!("DEL {queue}")), ":1");
     }
 }
+
+#[test]
+fn a_move_does_not_wait_for_a_worker_that_stands_behind_it() {
+    let (cluster, queue) = start();
+    let (mut mover, mut producer) = (cluster.nodes[0].connect(), cluster.nodes[0].connect());
+    let source = format!("{{{queue}}}:source");
+    mover.send(&["BLMOVE", &source, &queue, "LEFT", "RIGHT", "0"]).expect("sent");
+    await_blocked(&cluster, &mut producer, &source, 1);
+    let (gateway, mut slow) = slow_worker(&cluster, &format!("BRPOP {source} {queue} 0"), &queue);
+    assert_eq!(says(&mut producer, &format!("LPUSH {queue} first")), ":1");
+    producer.send(&["LPUSH", &source, "second", "third"]).expect("sent");
+    // The promises would lapse after five seconds.
+    let moved = mover.recv_within(Duration::from_secs(4)).expect("still connected");
+    signal(&gateway, "CONT");
+    assert_eq!([text(&moved.expect("a job")), job(&mut slow)], ["third", "second"]);
+}

@@ -55,7 +55,12 @@ pub(crate) fn of_command(
             promised.concerns(command, args) && !(may_skip && promised.exhausts(entry, command, args));
         // It need not hold up pushes: no further client blocks on the key meanwhile, so the promises come to an end.
         partition.promises.with(Some(fingerprint(db, key)), |all| {
-            Some(all.filter(|promise| competes || promise.taker.is_none()).last()?.hold.ticket())
+            let last = all.filter(|promise| competes || promise.taker.is_none()).last()?;
+            // But clients do go on blocking on the destination of a move.
+            if (command.inspect.destination_end)(args).is_some() && key != &args[1] {
+                last.is_awaited.set(true);
+            }
+            Some(last.hold.ticket())
         })
     })
 }
@@ -79,10 +84,11 @@ pub(super) fn of_move(
         Some(all.filter(|it| it.taker.as_ref().is_some_and(is_in_the_way)).last()?.hold.ticket())
     })?;
     // One that pops from both keys may have to let this move go first.
+    let others = partition_of(held, state, db, source)?;
     let pops_from_both = |waiter: &Arc<Waiter>| {
         waiter.standing() == Some(Standing::Promised)
             && table::by_number(waiter.row).command.inspect.takes_from_first
-            && waiter.request.as_args().iter().any(|arg| arg == source)
+            && others.waiters(db, source).any(|other| other.author == waiter.author)
     };
     (!partition.waiters(db, destination).any(pops_from_both)).then_some(ticket)
 }
