@@ -95,7 +95,7 @@ async fn keep_link(worker: Rc<Worker>, node: Arc<Neighbour>) {
             continue;
         }
         let link =
-            if token == 0 { connect(&worker, id).await } else { connect_listed(state, id, token).await };
+            if token == 0 { connect(&worker, id).await } else { connect_listed(&worker, id, token).await };
         if let Some(link) = link
             && node.attach(state, &link.sender(), Opener::This)
         {

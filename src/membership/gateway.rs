@@ -3,7 +3,7 @@
 //!
 //! Forwarding needs only the map. The lease says that the users are current, and that caching clients hear of all changes.
 
-mod choice;
+pub(crate) mod choice;
 mod counts;
 mod finding;
 mod reports;
@@ -19,6 +19,7 @@ use crate::cluster::lease;
 use crate::cluster::metadata::{Metadata, NodeId};
 use crate::cluster::numbered::Numbered;
 use crate::config::id;
+use crate::state::State;
 use crate::state::cluster::gateways::{Abilities, Applied};
 use crate::state::cluster::nearby::Nearby;
 use crate::state::cluster::protection;
@@ -57,6 +58,37 @@ pub(super) struct Heard {
     map_ns: Cell<u64>,
     /// The counts of requests that members have taken. Locked while more are on their way.
     counts: tokio::sync::Mutex<Counts>,
+}
+
+/// Makes this process the gateway `node`, which serves nothing until it has a map.
+pub(crate) fn prepare(state: &State, node: NodeId) {
+    state.clients.number_for(node);
+    state.give_up_partitions();
+    state.await_cluster(node);
+}
+
+/// Has a gateway go by a newer `map`.
+pub(crate) fn adopt(state: &State, map: Metadata) {
+    let (cluster, before) = (&state.cluster, state.cluster.map());
+    if gateways::listed(&before).get(&cluster.me()) != gateways::listed(&map).get(&cluster.me()) {
+        // Invalidations may have been dropped, and a busy worker may be slow to say so.
+        cluster.end_lease_epoch();
+    }
+    cluster.protection.note_map(&map, cluster.me());
+    // Members that are upgraded, or close their plain ports, begin to want TLS while this gateway runs.
+    let has_marks = |map: &Metadata| map.members.keys().any(|node| protection::is_marked(map, *node));
+    if has_marks(&before) != has_marks(&map) {
+        state.follow_tls(has_marks(&map));
+    }
+    cluster.note_lease_time(lease::bound_ms(&map).max(state.config.int(id::CLUSTER_LEASE_TIME) as u64));
+    let zone = state.config.text(id::AVAILABILITY_ZONE);
+    if !zone.is_empty() {
+        cluster.nearby.get_or_init(Nearby::default).follow(&map, &zone);
+    }
+    state.adopt_restrictions(&map);
+    state.pause.adopt(&map.settings);
+    cluster.publish(Arc::new(map));
+    cluster.contact.joined();
 }
 
 impl Membership {
@@ -220,11 +252,7 @@ impl Membership {
     }
 
     fn publish(self: &Rc<Self>, before: &Metadata, map: Metadata) {
-        let (cluster, version) = (&self.state.cluster, map.version);
-        if gateways::listed(before).get(&self.id()) != gateways::listed(&map).get(&self.id()) {
-            // Invalidations may have been dropped, and a busy worker may be slow to say so.
-            cluster.end_lease_epoch();
-        }
+        let version = map.version;
         if map.settings != before.settings {
             let this = Rc::clone(self);
             spawn_local(async move {
@@ -237,23 +265,8 @@ impl Membership {
         }
         news::tell(before, &map);
         super::hash_seed::adopt(&map);
-        cluster.protection.note_map(&map, self.id());
-        // Members that are upgraded, or close their plain ports, begin to want TLS while this gateway runs.
-        let has_marks = |map: &Metadata| map.members.keys().any(|node| protection::is_marked(map, *node));
-        if has_marks(before) != has_marks(&map) {
-            self.state.follow_tls(has_marks(&map));
-        }
-        cluster
-            .note_lease_time(lease::bound_ms(&map).max(self.state.config.int(id::CLUSTER_LEASE_TIME) as u64));
-        let zone = self.state.config.text(id::AVAILABILITY_ZONE);
-        if !zone.is_empty() {
-            cluster.nearby.get_or_init(Nearby::default).follow(&map, &zone);
-        }
-        self.state.adopt_restrictions(&map);
-        self.state.pause.adopt(&map.settings);
         self.heard.map_ns.set(self.now_ns());
-        cluster.publish(Arc::new(map));
-        cluster.contact.joined();
+        adopt(&self.state, map);
     }
 
     fn take_figures(&self, figures: Figures) {

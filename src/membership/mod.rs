@@ -15,7 +15,7 @@ mod clocks;
 mod directory;
 mod forgetting;
 mod forking;
-mod gateway;
+pub(crate) mod gateway;
 pub(crate) mod hash_seed;
 mod joining;
 mod leading;

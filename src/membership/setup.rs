@@ -128,9 +128,7 @@ pub(crate) fn set_up(state: &State) -> Result<Setup, Error> {
 fn set_up_gateway(state: &State, join: Vec<String>, dir: PathBuf) -> Setup {
     let node = gateways::new_gateway_id();
     tracing::info!("This gateway serves requests once it has reached a cluster by {}", join.join(" or "));
-    state.clients.number_for(node);
-    state.give_up_partitions();
-    state.await_cluster(node);
+    super::gateway::prepare(state, node);
     let (listeners, members) = Default::default();
     Setup { listeners, port: 0, join, dir, owner: None, members, node, incarnation: new_incarnation() }
 }

@@ -110,15 +110,10 @@ impl Membership {
     }
 
     fn lease_for_gateway(&self) -> Result<u64, &'static str> {
-        let cluster = &self.state.cluster;
-        let longest_ns = cluster.stretched_ns(crate::cluster::gateways::LEASE_NS);
-        match cluster.lease_left_ms() {
-            _ if self.is_leaving.get() => Err("the member that was asked is stopping"),
-            // A founder may have yet to share its password.
-            _ if !cluster.is_settled() => Err("the member that was asked is starting"),
-            0 => Err("the member that was asked has no lease itself"),
-            left_ms => Ok(longest_ns.min(left_ms * 1_000_000)),
+        if self.is_leaving.get() {
+            return Err("the member that was asked is stopping");
         }
+        self.state.cluster.lease_for_gateway()
     }
 
     fn figures(&self) -> Result<Vec<u8>, Failure> {

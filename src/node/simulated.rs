@@ -1,5 +1,7 @@
 //! A worker for the simulation (`tests/sim`). It has the whole path of a request, but its clients and links are in memory.
 
+pub mod gateways;
+
 pub use crate::connection::pipe::ProgramEnd;
 pub use crate::transport::data::{STRAYS, kind};
 
@@ -81,6 +83,9 @@ impl SimulatedWorker {
         for partition in 0..partitions {
             tick::expire_some(worker, partition, unix_ms());
             while worker.state.compression.has_been_on() && worker.state.tend_compression(partition, true) {}
+        }
+        if worker.state.cluster.is_gateway() {
+            worker.state.watch_users();
         }
         worker.state.settle_tracking();
         if worker.state.tracking.tick() {

@@ -320,7 +320,12 @@ pub(crate) async fn connect(worker: &Worker, node: NodeId) -> Option<Link> {
 }
 
 /// [`connect`] for a gateway's subscriptions. Its `token` stands for its process, as members begin anew with each listing.
-pub(crate) async fn connect_listed(state: &Arc<State>, node: NodeId, token: Token) -> Option<Link> {
+pub(crate) async fn connect_listed(worker: &Worker, node: NodeId, token: Token) -> Option<Link> {
+    let state = &worker.state;
+    if let Some(dial) = worker.dial.get() {
+        let connecting = async { begin_link(state, dial(node, Some(token)).await?, None).await };
+        return timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok();
+    }
     let identity = Identity { incarnation: token, ..state.cluster.identity()? };
     connect_as(state, &identity, &address_of(&state.cluster.map(), node)?, node, None).await.ok()
 }
@@ -332,7 +337,7 @@ async fn try_connect(worker: &Worker, node: NodeId, is_shared: bool) -> Result<L
     };
     let index = is_shared.then_some(worker.index as u16);
     let Some(dial) = worker.dial.get() else { return connect_to(&worker.state, &address, node, index).await };
-    let connecting = async { begin_link(&worker.state, dial(node).await?, index).await };
+    let connecting = async { begin_link(&worker.state, dial(node, None).await?, index).await };
     timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| LinkError::Timeout)?
 }
 

@@ -47,8 +47,9 @@ const GIVE_WAY_DELAY: Duration = Duration::from_micros(1);
 
 /// Begins to serve a link on a worker.
 type LinkServer = fn(Rc<Worker>, Link);
-/// Opens a connection to another node.
-pub type Dial = Box<dyn Fn(NodeId) -> Pin<Box<dyn Future<Output = Result<Connection, LinkError>>>>>;
+/// Opens a connection to another node. A number, if there is one, stands for this process in place of its incarnation.
+pub type Dial =
+    Box<dyn Fn(NodeId, Option<u64>) -> Pin<Box<dyn Future<Output = Result<Connection, LinkError>>>>>;
 
 /// State shared by the connections of one worker.
 pub struct Worker {

@@ -60,7 +60,7 @@ pub enum Party {
     Participant,
     /// A third node with a copy of a partition that the message names.
     Replica,
-    /// A third node without one.
+    /// A third member without one.
     Bystander,
 }
 
@@ -207,7 +207,9 @@ fn victim(w: &mut World, party: Party, conn: ConnId, at: usize, partition: u8) -
         Party::Participant => *node == at,
         Party::Replica | Party::Bystander => {
             let has_copy = holders.iter().any(|id| place(*id) == *node);
-            ![coordinator, at].contains(node) && has_copy == (party == Party::Replica)
+            ![coordinator, at].contains(node)
+                && !w.nodes[*node].is_gateway()
+                && has_copy == (party == Party::Replica)
         }
     };
     let all: Vec<usize> = (0..w.nodes.len()).filter(|node| w.nodes[*node].alive && fits(node)).collect();

@@ -11,6 +11,7 @@
 //! then.
 
 use crate::consensus::{self, Entry, Role};
+use crate::gateways;
 use crate::history;
 use crate::node;
 use crate::world::{MS, World};
@@ -197,6 +198,12 @@ pub fn is_unsettled(w: &World) -> Option<String> {
         if node.paused_until > w.now {
             return Some(format!("n{at} is paused"));
         }
+        if node.is_gateway() {
+            match gateways::is_unsettled(w, at) {
+                None => continue,
+                why => return why,
+            }
+        }
         let known = map.members.get(&node.id);
         match known.map(|member| (member.incarnation == node.incarnation, member.standing)) {
             Some((true, Standing::Up)) if node.alive && !map.is_draining(node.id) => {}
@@ -207,7 +214,7 @@ pub fn is_unsettled(w: &World) -> Option<String> {
             return Some(format!("n{at} has not heard of version {}", map.version));
         }
     }
-    let homes = w.nodes.iter().filter(|node| node.alive).count();
+    let homes = w.members().filter(|at| w.nodes[*at].alive).count();
     for (number, a) in map.numbered() {
         if a.in_sync.len() != map.copies.min(homes) || !a.joining.is_empty() || a.hand_over.is_some() {
             return Some(format!("partition {number} is {a:?}"));

@@ -46,7 +46,8 @@ fn right_base(w: &World, at: usize) -> i64 {
     w.now as i64 - node::clock(w, at) as i64
 }
 
-fn own_base(w: &World, at: usize) -> i64 {
+/// The base of the clock of the machine of node `at`.
+pub fn own_base(w: &World, at: usize) -> i64 {
     right_base(w, at) + w.nodes[at].wall_clock.error
 }
 
@@ -92,7 +93,7 @@ fn conclude(w: &mut World, at: usize, map: &Metadata, round: &Round, answered: u
         (own_base(w, at), node::clock(w, at), w.nodes[at].timekeeper.base().is_none());
     w.nodes[at].timekeeper.conclude(map, round, own, now_ns);
     let is_lone = map.members.len() == 1;
-    let is_misled = (is_lone || (is_new && answered < 2)) && !is_right(w, at);
+    let is_misled = (is_lone || (is_new && answered < 2)) && !is_right(w, at, w.nodes[at].timekeeper.base());
     w.nodes[at].wall_clock.was_misled |= is_misled;
     if is_new {
         node::follow(w, at);
@@ -100,13 +101,18 @@ fn conclude(w: &mut World, at: usize, map: &Metadata, round: &Round, answered: u
     go_on(w, at);
 }
 
-fn is_right(w: &World, at: usize) -> bool {
-    w.nodes[at].timekeeper.base().is_none_or(|base| base.abs_diff(right_base(w, at)) < DRIFT)
+fn is_right(w: &World, at: usize, base: Option<i64>) -> bool {
+    base.is_none_or(|base| base.abs_diff(right_base(w, at)) < DRIFT)
+}
+
+/// Checks the `base` of the time that node `at` goes by.
+pub fn check(w: &World, at: usize, base: Option<i64>) {
+    let is_excused = w.nodes.iter().any(|node| node.wall_clock.was_misled);
+    assert!(is_excused || is_right(w, at, base), "n{at} goes by a wrong clock");
 }
 
 /// Checks the time of node `at`, which only a round changes, and schedules the next one.
 fn go_on(w: &mut World, at: usize) {
-    let is_excused = w.nodes.iter().any(|node| node.wall_clock.was_misled);
-    assert!(is_excused || is_right(w, at), "n{at} goes by a wrong clock");
+    check(w, at, w.nodes[at].timekeeper.base());
     w.on_node(at, CHECK_INTERVAL, move |w| keep_time(w, at));
 }

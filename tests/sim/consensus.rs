@@ -6,9 +6,11 @@
 //! reachable then, and have not promised themselves to a later term, accept the entries. A candidate is
 //! elected only if it has all entries of its voters.
 
+use crate::gateways::PLACE_BITS;
 use crate::network::{self, reaches};
 use crate::planted::Fault;
 use crate::world::{MS, World};
+use shoal::internals::cluster::gateways::{self, Listing};
 use shoal::internals::cluster::metadata::{Change, Metadata, NodeId, Outcome};
 use shoal::internals::cluster::returning::admission;
 use shoal::internals::ordered::VecSet;
@@ -31,6 +33,8 @@ pub enum Entry {
     Noop,
     Change(Change),
     Return(crate::disks::Return),
+    /// Changes the list of gateways as it is then, since the leader makes no other change of it meanwhile.
+    Listings(Vec<Listing>),
     Learner(NodeId),
     Voters(VecSet<NodeId>),
 }
@@ -108,6 +112,8 @@ impl Group {
                 let change = admission(&map, it.member.clone(), it.replaces, &it.has, &it.others);
                 Arc::make_mut(&mut map).apply(change)
             }
+            Entry::Listings(requests) => gateways::change(&map, requests)
+                .map_or(Outcome::Unchanged, |change| Arc::make_mut(&mut map).apply(change)),
             Entry::Learner(node) => {
                 if !self.has(*node) {
                     self.learners.insert(*node);
@@ -325,12 +331,13 @@ pub fn lose_process(w: &mut World, at: usize) {
     }
 }
 
+/// The index of a member or a gateway among the world's nodes.
 pub fn place(node: NodeId) -> usize {
-    node as usize - 1
+    if gateways::is_gateway(node) { node as usize % (1 << PLACE_BITS) } else { node as usize - 1 }
 }
 
 /// Whether two processes can currently exchange messages.
-fn talk(w: &World, a: usize, b: usize) -> bool {
+pub fn talk(w: &World, a: usize, b: usize) -> bool {
     reaches(w, a, b) && reaches(w, b, a) && w.nodes[b].paused_until <= w.now
 }
 

@@ -15,15 +15,15 @@ use shoal::internals::replication::reconciler::Inventory;
 pub fn sync(w: &mut World, at: usize) -> bool {
     let node = &mut w.nodes[at];
     let len = node.disk.len();
-    if w.setting.has_log() && node.alive {
+    if w.setting.has_log() && node.alive && !node.is_gateway() {
         replay::store(&node.state, &mut node.disk);
     }
     node.disk.len() > len
 }
 
-/// Ends all processes. They start again, one after the other.
+/// Ends the processes of all members. They start again, one after the other.
 pub fn cut_power(w: &mut World) {
-    let living: Vec<usize> = (0..w.nodes.len()).filter(|at| w.nodes[*at].alive).collect();
+    let living: Vec<usize> = w.members().filter(|at| w.nodes[*at].alive).collect();
     if living.iter().all(|at| w.group.last().members.contains_key(&w.nodes[*at].id)) {
         w.note(|| "the power is cut".into());
         living.into_iter().for_each(|at| faults::kill(w, at, true));

@@ -4,12 +4,12 @@ use crate::checks::can_lose;
 use crate::consensus::{self, Entry};
 use crate::network::ConnId;
 use crate::world::{MS, World};
-use crate::{clocks, flapping, leaving, network, node, stories};
+use crate::{clocks, flapping, gateways, leaving, network, node, stories};
 use shoal::internals::cluster::metadata::Change;
 use shoal::internals::state::replication::completions::FOREIGN_BYTES;
 use std::sync::Arc;
 
-/// Maximum number of nodes, including failed ones.
+/// Maximum number of nodes, including failed ones and gateways.
 pub const MAX_NODES: usize = 8;
 /// Duration of a long split of the network, in ms.
 pub const SPLIT_MS: u64 = 40_000;
@@ -18,6 +18,9 @@ pub const SPLIT_MS: u64 = 40_000;
 pub fn begin(w: &mut World) {
     // Stories need a sound cluster, which is likeliest at first.
     w.after(300 * MS, |w| next(w, 70));
+    if !w.setting.tells_only_stories {
+        gateways::begin_faults(w);
+    }
 }
 
 /// Causes the next fault, which is one of the [`stories`] in `percent` of the cases.
@@ -46,8 +49,7 @@ fn strike(w: &mut World) {
     if w.setting.reads_locally && w.setting.copies == 3 && w.chance(15) {
         return crate::local_reads::drop_reader(w);
     }
-    let at = w.rng.usize(..w.nodes.len());
-    let other = w.rng.usize(..w.nodes.len());
+    let (at, other) = (w.any_member(), w.any_member());
     // It comes on top of the other faults, and stays until another clock goes wrong.
     if w.chance(30) {
         clocks::set_wrong(w, other);
@@ -82,14 +84,7 @@ fn strike(w: &mut World) {
             }
         }
         45..52 => isolate(w, at, duration),
-        52..62 if at != other => {
-            w.note(|| format!("connections of n{at} and n{other} break"));
-            for conn in network::between(w, at, other) {
-                if w.rng.bool() {
-                    network::break_off(w, conn);
-                }
-            }
-        }
+        52..62 if at != other => break_connections(w, at, other),
         62..76 => crash(w, at),
         76..82 if w.nodes.len() < MAX_NODES => node::join(w),
         82..88 => leave(w, at),
@@ -100,6 +95,16 @@ fn strike(w: &mut World) {
             w.net.slow_until = w.now + duration;
         }
         _ => {}
+    }
+}
+
+/// Breaks some of the connections between two nodes.
+pub fn break_connections(w: &mut World, at: usize, other: usize) {
+    w.note(|| format!("connections of n{at} and n{other} break"));
+    for conn in network::between(w, at, other) {
+        if w.rng.bool() {
+            network::break_off(w, conn);
+        }
     }
 }
 
@@ -147,6 +152,9 @@ pub fn isolate(w: &mut World, at: usize, duration: u64) {
 
 /// Ends the process of a node, unless that would lose data or the majority.
 pub fn crash(w: &mut World, at: usize) {
+    if w.nodes[at].is_gateway() {
+        return gateways::kill(w, at);
+    }
     let with_disk = w.chance(80);
     let is_member = w.group.last().members.contains_key(&w.nodes[at].id);
     if !w.nodes[at].alive || !is_member || !(w.setting.has_disks || can_lose(w, at, with_disk)) {

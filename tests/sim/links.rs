@@ -1,10 +1,10 @@
-//! Carries the bytes of real data links over the simulated network. `taps.rs` sees each frame on its way.
+//! Carries the bytes of real links over the simulated network. `taps.rs` sees each frame on its way.
 
 use crate::consensus::place;
 use crate::network::{self, CONNECT, ConnId};
-use crate::node;
 use crate::taps::{self, Tap};
 use crate::world::World;
+use crate::{gateways, node};
 use bytes::{Bytes, BytesMut};
 use shoal::internals::cluster::link::{Connection, Frame, LinkError, Peer, VERSIONS, frame};
 use shoal::internals::cluster::metadata::NodeId;
@@ -30,8 +30,22 @@ pub enum Packet {
     End,
 }
 
+/// What a link is for.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    Data,
+    /// A gateway's reports, and a member's questions. It has no greeting.
+    Control,
+}
+
 /// A task's request for a connection to a node.
-type Call = (NodeId, oneshot::Sender<Result<Connection, LinkError>>);
+struct Call {
+    node: NodeId,
+    purpose: Purpose,
+    /// What stands for the calling process in place of its incarnation.
+    token: Option<u64>,
+    result: oneshot::Sender<Result<Connection, LinkError>>,
+}
 
 /// The links of a process.
 #[derive(Default)]
@@ -51,11 +65,11 @@ struct End {
 }
 
 impl Links {
-    pub fn dial(&self) -> Dial {
+    pub fn dial(&self, purpose: Purpose) -> Dial {
         let calls = Rc::clone(&self.calls);
-        Box::new(move |node| {
-            let (sender, receiver) = oneshot::channel();
-            calls.borrow_mut().push((node, sender));
+        Box::new(move |node, token| {
+            let (result, receiver) = oneshot::channel();
+            calls.borrow_mut().push(Call { node, purpose, token, result });
             Box::pin(async { receiver.await.expect("a living process gets a result") })
         })
     }
@@ -85,14 +99,18 @@ pub fn collect(w: &mut World, at: usize) {
     }
 }
 
-fn connect(w: &mut World, at: usize, (node, result): Call) {
+fn connect(w: &mut World, at: usize, Call { node, purpose, token, result }: Call) {
     let to = place(node);
     network::connect(w, at, to, CONNECT, move |w, conn| {
         let connection = match conn {
             Some(conn) => {
-                let accepted = open_end(w, to, at, conn, false);
-                w.on_node(to, 0, move |w| w.nodes[to].process.with_worker(|worker| worker.accept(accepted)));
-                Ok(open_end(w, at, to, conn, true))
+                let mut accepted = open_end(w, to, at, conn, purpose, false);
+                accepted.peer.incarnation = token.unwrap_or(accepted.peer.incarnation);
+                w.on_node(to, 0, move |w| match purpose {
+                    Purpose::Data => w.nodes[to].process.with_worker(|worker| worker.accept(accepted)),
+                    Purpose::Control => gateways::accept(w, to, accepted),
+                });
+                Ok(open_end(w, at, to, conn, purpose, true))
             }
             None if network::refuses(w, at, to) => Err(LinkError::Io(ErrorKind::ConnectionRefused.into())),
             None => Err(LinkError::Timeout),
@@ -102,9 +120,20 @@ fn connect(w: &mut World, at: usize, (node, result): Call) {
     });
 }
 
-fn open_end(w: &mut World, at: usize, other: usize, conn: ConnId, is_opener: bool) -> Connection {
+fn open_end(
+    w: &mut World,
+    at: usize,
+    other: usize,
+    conn: ConnId,
+    purpose: Purpose,
+    is_opener: bool,
+) -> Connection {
     let (stream, of_node) = duplex(usize::MAX);
-    let greeting = if is_opener { NO_WORKER.len() } else { 1 };
+    let greeting = match purpose {
+        Purpose::Data if is_opener => NO_WORKER.len(),
+        Purpose::Data => 1,
+        Purpose::Control => 0,
+    };
     let end = End { stream, output: BytesMut::new(), greeting, tap: Tap::default() };
     w.nodes[at].process.links.ends.insert(conn, end);
     let other = &w.nodes[other];

@@ -1,6 +1,6 @@
 //! Simulates a whole cluster in one thread from a single seed: real connections, routing, commands, metadata, leases
 //! and replication on a virtual clock and network, while nodes pause, crash, join and leave and the network
-//! is partitioned. Each test has its own clients; one has an operator instead of faults.
+//! is partitioned. A third of the runs have gateways too. Each test has its own clients; one has an operator instead of faults.
 //!
 //! `SHOAL_SIM_SEEDS=n` runs n seeds, `SHOAL_SIM_SEED=s` only seed s, `SHOAL_SIM_TRACE=n` prints the last n
 //! events before a failure, and `SHOAL_SIM_EVENTS=n` fails at the nth event, which shows what a slow seed is doing.
@@ -22,6 +22,7 @@ mod faults;
 mod flapping;
 mod flushes;
 mod full;
+mod gateways;
 mod hints;
 mod history;
 mod hot;
@@ -86,6 +87,7 @@ struct Report {
     transactions: u64,
     sessions: sessions::Counts,
     catch_ups: catching_up::Counts,
+    gateways: gateways::Counts,
     ways: BTreeSet<Way>,
     excused: u64,
     settled_ms: u64,
@@ -136,9 +138,18 @@ fn start_calm(setting: Setting) -> World {
     w
 }
 
+/// [`start_calm`] with the gateways of the `setting`.
+fn start_calm_with_gateways(setting: Setting) -> World {
+    let mut w = start_calm(setting);
+    gateways::begin(&mut w);
+    settle(&mut w, SETTLES_MS);
+    w
+}
+
 fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
     let (trouble_ms, has_random_faults) = (setting.trouble_ms, setting.ambushes == Plan::Random);
     let mut w = start(setting, Rc::clone(&trace));
+    gateways::begin(&mut w);
     clients::begin(&mut w);
     // Some runs start with a settled cluster, others while it is still forming.
     if w.setting.tells_only_stories || !has_random_faults || w.chance(70) {
@@ -208,6 +219,7 @@ fn play(setting: Setting, trace: Rc<RefCell<Trace>>) -> Report {
         transactions: w.transfers.answered(),
         sessions: w.sessions.counts,
         catch_ups: w.catch_ups.counts,
+        gateways: w.gateway_counts,
         ways: w.ways.clone(),
         excused: w.checks.excused.iter().filter(|excused| **excused).count() as u64,
         settled_ms,
@@ -290,7 +302,7 @@ fn messages_invalidations_and_ttls_hold_under_all_faults() {
 fn without_faults_no_request_fails() {
     for seed in seeds(8) {
         for workload in [Workload::Pipelines, Workload::Messages, Workload::Bulk] {
-            let mut w = start_calm(Setting::with_workload(seed, workload));
+            let mut w = start_calm_with_gateways(Setting::with_workload(seed, workload));
             sessions::begin(&mut w);
             w.run_ms(3000);
             w.clients.is_over = true;
@@ -375,6 +387,7 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
                     total.transactions += report.transactions;
                     total.sessions.add(report.sessions);
                     total.catch_ups.add(report.catch_ups);
+                    total.gateways.add(report.gateways);
                     total.ways.extend(report.ways);
                     total.excused += report.excused;
                     total.settled_ms = total.settled_ms.max(report.settled_ms);
@@ -384,6 +397,13 @@ fn run_seeds(setting: fn(u64) -> Setting, count: u64) -> Report {
     });
     let total = total.into_inner().expect("no thread failed");
     println!("{count} seeds from {first}: {total:?}");
+    if has_default_seeds {
+        let (counts, Setting { ambushes, workload, .. }) = (total.gateways, setting(first));
+        let is_covered = counts.replies > 0
+            && (ambushes != Plan::Random || counts.sponsor_changes > 0)
+            && (workload != Some(Workload::Messages) || (counts.pushes > 0 && counts.removals > 0));
+        assert!(is_covered, "too little was tested at gateways: {counts:?}");
+    }
     if let Some(workload) = setting(first).workload.filter(|_| has_default_seeds) {
         assert!(total.sessions.covers(workload), "too little was tested: {:?}", total.sessions);
         let missing = Vec::from_iter(Way::due_in(workload).iter().filter(|way| !total.ways.contains(way)));

@@ -5,10 +5,12 @@
 //! - A subscriber that stays connected gets each acknowledged message that was sent after its subscription was confirmed,
 //!   or that has reached its node after its SUBSCRIBE, or that follows one of its connection which the subscriber has heard.
 //! - The acknowledged messages of a connection arrive in order, unless their pipeline took seconds, or its node was down meanwhile.
+//!   A gateway counts as down while it has no lease.
 //! - All subscribers get their common messages in the same order, also across channels.
 //!
 //! Without faults, one server could have sent all that is heard: see [`check_one_server`].
 
+use crate::gateways;
 use crate::lists::{name, new_element};
 use crate::sessions::{self, Session};
 use crate::sockets::Said;
@@ -137,7 +139,11 @@ fn publish(w: &mut World, session: Session, publisher: usize) {
     let node = &w.nodes[session.node()];
     let (id, version) = (node.id, node.state.cluster.version());
     sessions::send(w, session, lines, move |w, (session, replies)| {
-        let was_up = w.group.was_up_since(id, version);
+        let was_up = if w.nodes[session.node()].is_gateway() {
+            gateways::was_leased_since(w, id, replies.sent)
+        } else {
+            w.group.was_up_since(id, version)
+        };
         let is_ordered = was_up && replies.are_complete() && w.now - replies.sent < ORDERED_WITHIN;
         for (number, channel, nth, key) in messages {
             let said = replies.all[nth].clone();
@@ -264,7 +270,8 @@ fn check_one_server(Messages { published, subscribers, .. }: &Messages) {
 #[test]
 fn subscriptions_begin_and_end_at_one_point_amid_pipelines_and_transactions() {
     for seed in crate::seeds(20) {
-        let mut w = crate::start_calm(Setting::with_workload(seed, sessions::Workload::Messages));
+        let mut w =
+            crate::start_calm_with_gateways(Setting::with_workload(seed, sessions::Workload::Messages));
         w.messages.is_hectic = true;
         for _ in 0..seed % 3 {
             sessions::go_on(&mut w, 1, |w, session| subscribe_and(w, session, |_, _| {}));

@@ -5,11 +5,13 @@
 //! retransmission, until the cut ends or the connection breaks. When a connection breaks, messages under way
 //! are lost, and each end notices at a different time.
 
+use crate::gateways::Sponsorship;
 use crate::links::{self, Packet};
 use crate::world::{MS, World};
 use bytes::Bytes;
+use shoal::internals::cluster::gateways::Listing;
 use shoal::internals::cluster::lead::Asker;
-use shoal::internals::cluster::metadata::{Change, Member, Outcome};
+use shoal::internals::cluster::metadata::{Change, Member, NodeId, Outcome};
 use shoal::internals::cluster::time::Reading;
 use shoal::internals::replication::reconciler::{Position, Question};
 use shoal::internals::state::replication::catch_up;
@@ -27,6 +29,10 @@ const SILENCE_MS: u64 = 3000;
 #[derive(Clone, Debug)]
 pub enum Body {
     Lease(Asker),
+    /// A gateway's request for a lease.
+    Sponsor(NodeId),
+    /// A node's requests to change the list of gateways.
+    Listing(NodeId, Vec<Listing>),
     Clock,
     Propose(Change),
     Positions(Vec<Question>),
@@ -45,6 +51,7 @@ pub enum Answer {
     /// Records of a replication stream are done with.
     Applied(Acknowledgement),
     Lease(u64),
+    Sponsorship(Sponsorship),
     Clock(Reading),
     Outcome(Outcome),
     Positions(Vec<Position>),

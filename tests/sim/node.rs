@@ -3,6 +3,7 @@
 
 use crate::clocks::WallClock;
 use crate::consensus::{self, Entry, Raft, Role};
+use crate::gateways::{self, Contact, Gateway};
 use crate::network::{self, Answer, Body, ConnId, Heard, Kind, Waiting};
 use crate::planted::Fault;
 use crate::process::{self, Process};
@@ -10,6 +11,7 @@ use crate::sessions::Workload;
 use crate::streams::{self, Streams};
 use crate::world::{self, MS, World};
 use shoal::config::Config;
+use shoal::internals::cluster::gateways::is_gateway;
 use shoal::internals::cluster::lead::{Asker, LateAnswers, Leader, choose_voters};
 use shoal::internals::cluster::lease::LEASE_MS;
 use shoal::internals::cluster::link::{Identity, VERSIONS};
@@ -71,6 +73,15 @@ pub struct Node {
     pub is_drained: bool,
     /// Whether the node is shutting down: it no longer requests a lease or follows the map.
     pub is_stopping: bool,
+    /// What a gateway has instead of the tasks in this file.
+    pub gateway: Option<Gateway>,
+    pub contact: Contact,
+}
+
+impl Node {
+    pub fn is_gateway(&self) -> bool {
+        self.gateway.is_some()
+    }
 }
 
 fn member(node: &Node) -> Member {
@@ -167,7 +178,9 @@ fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64)
     state.cluster.set_clock(base);
     let disk =
         w.nodes.get_mut(consensus::place(id)).map(|old| std::mem::take(&mut old.disk)).unwrap_or_default();
-    if w.setting.has_log() {
+    if is_gateway(id) {
+        shoal::internals::node::simulated::gateways::prepare(&state, id);
+    } else if w.setting.has_log() {
         shoal::internals::persistence::log::replay::restore(&state, &disk);
     }
     if dir.is_some() {
@@ -201,6 +214,8 @@ fn new_process(w: &mut World, id: NodeId, machine: usize, raft: Raft, life: u64)
         is_leaving: false,
         is_drained: false,
         is_stopping: false,
+        gateway: is_gateway(id).then(|| Gateway::new(id)),
+        contact: Contact::default(),
     }
 }
 
@@ -210,6 +225,17 @@ fn create(w: &mut World, machine: usize) -> usize {
     let node = new_process(w, id, machine, Raft::default(), 1);
     w.nodes.push(node);
     w.nodes.len() - 1
+}
+
+/// Creates the process of the gateway `id`, in place of an earlier one if there is any.
+pub fn create_gateway(w: &mut World, id: NodeId) {
+    let at = consensus::place(id);
+    let life = w.nodes.get(at).map_or(1, |old| old.life + 1);
+    let node = new_process(w, id, at, Raft::default(), life);
+    match w.nodes.get_mut(at) {
+        Some(old) => *old = node,
+        None => w.nodes.push(node),
+    }
 }
 
 /// The first node founds the cluster.
@@ -245,8 +271,7 @@ pub fn join_at(w: &mut World, machine: usize) {
 }
 
 fn ask_to_join(w: &mut World, at: usize) {
-    let others: Vec<usize> =
-        (0..w.nodes.len()).filter(|other| *other != at && w.nodes[*other].alive).collect();
+    let others: Vec<usize> = w.members().filter(|other| *other != at && w.nodes[*other].alive).collect();
     let again = move |w: &mut World| w.on_node(at, 200 * MS, move |w| ask_to_join(w, at));
     if others.is_empty() {
         return again(w);
@@ -406,6 +431,13 @@ pub fn handle(w: &mut World, at: usize, conn: ConnId, id: u64, body: Body) {
             let left = grant(w, at, asker);
             network::reply(w, conn, id, left.map(Answer::Lease));
         }
+        Body::Sponsor(gateway) => {
+            let grant = gateways::sponsor(w, at, gateway);
+            network::reply(w, conn, id, grant.map(Answer::Sponsorship));
+        }
+        Body::Listing(asker, requests) => gateways::change_list(w, at, asker, requests, move |w, is_done| {
+            network::reply(w, conn, id, is_done.then_some(Answer::Done));
+        }),
         Body::Clock => {
             let reading = crate::clocks::reading(w, at);
             network::reply(w, conn, id, Some(Answer::Clock(reading)));
@@ -596,6 +628,7 @@ pub fn follow(w: &mut World, at: usize) {
     carry_out(w, at, actions);
     // All nodes start with the same settings, and these never change.
     w.nodes[at].state.cluster.note_settled(version);
+    gateways::tell_news(w, at);
     let soon = w.rng.u64(..MS / 4);
     w.on_node(at, soon, move |w| care_once(w, at));
 }

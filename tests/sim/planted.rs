@@ -81,6 +81,8 @@ pub enum Fault {
     HoldsNoMessages,
     /// Each node sends its messages straight to the subscribers' nodes, as beside a member of 0.4.0.
     HasNoHub,
+    /// As `RunsTwice`, but only for a sender that is in no map.
+    RunsTwiceForGateways,
     /// A part of a split read always reports that its keys are unchanged.
     TrustsSplitReads,
     /// A single read of a pipeline always reports that its key is unchanged.
@@ -110,7 +112,7 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 40] = [
+const FAULTS: [(Fault, &[&str]); 41] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
@@ -145,6 +147,7 @@ const FAULTS: [(Fault, &[&str]); 40] = [
     (Fault::TracksNothing, &["keeps a stale", "would miss its own write"]),
     (Fault::HoldsNoMessages, &["has overtaken"]),
     (Fault::HasNoHub, &["disagree on the order"]),
+    (Fault::RunsTwiceForGateways, &["no order explains"]),
     (Fault::TrustsSplitReads, &["twins differ", "kind: Cycle"]),
     (Fault::TrustsPipelinedReads, &["precedes in a pipeline"]),
     (Fault::ReversesCombined, &["precedes in a pipeline"]),
@@ -163,11 +166,14 @@ pub fn turn_records_over(w: &mut World, at: usize, partition: u8) {
     }
 }
 
-/// Changes the `header` of a forwarded request into what its receiver takes it for. Its first command has this `name`.
-pub fn misread_header(w: &World, name: &[u8], header: &mut RequestHeader) {
+/// Changes the `header` of a forwarded request of node `from` into what its receiver takes it for. Its first command has this `name`.
+pub fn misread_header(w: &World, from: usize, name: &[u8], header: &mut RequestHeader) {
     match w.setting.planted {
         Some(Fault::RunsLate) => header.known = u64::MAX,
         Some(Fault::RunsTwice) => header.attempt = Attempt::default(),
+        Some(Fault::RunsTwiceForGateways) if w.nodes[from].is_gateway() => {
+            header.attempt = Attempt::default()
+        }
         Some(Fault::ForgetsServedPops) if name.starts_with(b"BL") => header.attempt = Attempt::default(),
         Some(Fault::RepeatsFollowedReads) if name == b"LRANGE" => header.attempt = Attempt::default(),
         Some(Fault::OvertakesRefused) => header.flags &= !FOLLOWS,
@@ -373,6 +379,7 @@ fn setting(fault: Fault, seed: u64) -> Setting {
         Fault::TracksNothing | Fault::HoldsNoMessages | Fault::HasNoHub => {
             Setting::with_workload(seed, Workload::Messages)
         }
+        Fault::RunsTwiceForGateways => losing_answers(Setting { gateways: 1, clients: 8, ..usual }),
         Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
             crate::catching_up::setting(seed)
         }

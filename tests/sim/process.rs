@@ -3,11 +3,11 @@
 //! Its tasks do not see the [`World`]. They write to pipes, which `links.rs` and `sockets.rs` read once all tasks wait. So a process
 //! that has ended sends nothing, whatever its destructors do.
 
-use crate::links::{self, Links};
+use crate::links::{self, Links, Purpose};
 use crate::sockets::{self, Sockets};
 use crate::ways::Way;
 use crate::world::{MS, World};
-use crate::{checks, kernel, planted, streams};
+use crate::{checks, gateways, kernel, planted, streams};
 use shoal::internals::node::simulated::{Counts, SimulatedWorker};
 use shoal::internals::state::State;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Process {
         let runtime = runtime.expect("a runtime");
         let links = Links::default();
         let context = runtime.enter();
-        let worker = SimulatedWorker::start(Arc::clone(state), links.dial());
+        let worker = SimulatedWorker::start(Arc::clone(state), links.dial(Purpose::Data));
         drop(context);
         Process { links, sockets: Sockets::default(), worker, runtime, due: 0, counts: Counts::default() }
     }
@@ -69,6 +69,7 @@ pub fn settle(w: &mut World, at: usize) {
         note_counts(w, at);
         links::collect(w, at);
         sockets::collect(w, at);
+        gateways::after_tasks(w, at);
     }
     streams::send_streams(w, at);
 }

@@ -111,6 +111,11 @@ pub fn collect(w: &mut World, at: usize) {
         );
         !connection.is_closed && (connection.pipeline.is_some() || Rc::strong_count(socket) > 1)
     });
+    if w.nodes[at].is_gateway() {
+        let replies = answered.iter().flat_map(|pipeline| &pipeline.replies);
+        w.gateway_counts.replies += replies.filter(|said| matches!(said, Said::Reply(_))).count() as u64;
+        w.gateway_counts.pushes += heard.len() as u64;
+    }
     heard.iter().for_each(|push| w.note(|| format!("a client of n{at} hears {push}")));
     for Pipeline { len, mut replies, then, .. } in answered {
         replies.resize(len, Said::Unknown);

@@ -157,7 +157,7 @@ fn request_arrives(
     let if_run = sent.as_ref().and_then(|(key, known)| checks::lateness(w, at, key, *known));
     tap(w, at, conn).received.insert(id, Received::Forwarded { name: name.to_vec(), if_run });
     let is_retry = header.attempt.before > 0;
-    planted::misread_header(w, name, &mut header);
+    planted::misread_header(w, w.net.other_end(conn, at), name, &mut header);
     let mut payload = Vec::new();
     header.write(&mut payload);
     payload.extend_from_slice(request);

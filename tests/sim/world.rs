@@ -11,6 +11,7 @@ use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::consensus::Group;
 use crate::full::Memory;
+use crate::gateways;
 use crate::kernel;
 use crate::lists::Lists;
 use crate::messages::Messages;
@@ -46,6 +47,8 @@ pub type Task = Box<dyn FnOnce(&mut World)>;
 pub struct Setting {
     pub seed: u64,
     pub nodes: usize,
+    /// Number of gateways besides these nodes, in the tests that start them: see `gateways.rs`.
+    pub gateways: usize,
     pub copies: usize,
     /// The node that holds no keys, if any.
     pub witness: Option<usize>,
@@ -100,6 +103,8 @@ impl Setting {
             seed,
             // Three copies have hint holders only in larger clusters.
             nodes: if copies == 3 && seed.is_multiple_of(2) { nodes.max(4) + 1 } else { nodes },
+            // A third of the seeds, with each remainder of 3, as other parameters go by that.
+            gateways: [0, 1, 0, 1, 0, 0, 0, 0, 2][seed as usize % 9],
             copies,
             witness: None,
             partitions: [2, 4, 4, 8, 8, 16][rng.usize(..6)],
@@ -248,6 +253,7 @@ pub struct World {
     pub rng: fastrand::Rng,
     pub setting: Setting,
     pub trace: Rc<RefCell<Trace>>,
+    /// The members and the gateways.
     pub nodes: Vec<Node>,
     pub net: Network,
     pub group: Group,
@@ -259,6 +265,7 @@ pub struct World {
     pub caches: Vec<Cache>,
     pub checks: Checks,
     pub catch_ups: CatchUps,
+    pub gateway_counts: gateways::Counts,
     pub ambushes: Ambushes,
     pub declining: Option<Declining>,
     /// The ways that requests have taken.
@@ -289,6 +296,7 @@ impl World {
             caches: Vec::new(),
             checks: Checks::new(setting.partitions),
             catch_ups: CatchUps::default(),
+            gateway_counts: gateways::Counts::default(),
             ambushes: Ambushes::default(),
             declining: None,
             ways: BTreeSet::new(),
@@ -381,6 +389,17 @@ impl World {
             assert!(self.now < until, "it does not end: {why}");
             self.run_ms(100);
         }
+    }
+
+    /// The places of the nodes that are no gateways.
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_gateway())
+    }
+
+    /// One of these at random.
+    pub fn any_member(&mut self) -> usize {
+        let members = Vec::from_iter(self.members());
+        members[self.rng.usize(..members.len())]
     }
 
     /// A random time between two bounds in ms, in ns.

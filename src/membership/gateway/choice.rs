@@ -4,7 +4,7 @@ use crate::cluster::metadata::{Member, Metadata, NodeId};
 use crate::ordered::VecSet;
 
 /// The requests of a gateway for leases.
-pub(super) struct Choice {
+pub struct Choice {
     me: NodeId,
     zone: String,
     /// The members that have yet to answer, in the order in which they were asked.
@@ -16,16 +16,18 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    pub(super) fn new(me: NodeId, zone: &str) -> Choice {
+    /// For the gateway `me` in this `zone`.
+    pub fn new(me: NodeId, zone: &str) -> Choice {
         Choice { me, zone: zone.into(), awaited: Vec::new(), overtaken: 0, tried: VecSet::new() }
     }
 
-    pub(super) fn awaits(&self, node: NodeId) -> bool {
+    /// Whether `node` has yet to answer.
+    pub fn awaits(&self, node: NodeId) -> bool {
         self.awaited.contains(&node)
     }
 
     /// The member to ask now; `None` if all have yet to answer.
-    pub(super) fn next(&mut self, map: &Metadata, sponsor: NodeId) -> Option<NodeId> {
+    pub fn next(&mut self, map: &Metadata, sponsor: NodeId) -> Option<NodeId> {
         if self.has_tried_all(map) {
             self.tried.clear();
         }
@@ -44,12 +46,13 @@ impl Choice {
         !self.tried.contains(&node) && !self.awaits(node)
     }
 
-    pub(super) fn has_tried_all(&self, map: &Metadata) -> bool {
+    /// Whether no member is left to ask.
+    pub fn has_tried_all(&self, map: &Metadata) -> bool {
         !map.members.keys().any(|node| self.is_untried(*node))
     }
 
     /// Notes a lease of `node`. Returns whether that becomes the sponsor, as no member that was asked later has been faster.
-    pub(super) fn note_granted(&mut self, node: NodeId) -> bool {
+    pub fn note_granted(&mut self, node: NodeId) -> bool {
         let Some(at) = self.note_answer(node) else { return false };
         self.overtaken = at;
         self.tried.clear();
@@ -57,7 +60,7 @@ impl Choice {
     }
 
     /// Notes that `node` has granted nothing. Returns whether another member has to be asked for that.
-    pub(super) fn note_failed(&mut self, node: NodeId) -> bool {
+    pub fn note_failed(&mut self, node: NodeId) -> bool {
         self.note_answer(node).is_some()
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Gateways accept no connections. So a member asks them over the control links that they have opened.
 
-use crate::cluster::gateways::Listing;
+use super::Cluster;
+use crate::cluster::gateways::{LEASE_NS, Listing};
 use crate::cluster::link::Sender;
 use crate::cluster::metadata::NodeId;
 use crate::ordered::{ColdSort, VecMap};
@@ -99,6 +100,18 @@ pub(crate) struct Gateways {
     asked: EventCount,
     /// Requests to the leader, on their way to the membership thread. Gateways send their own here too.
     pub(crate) listings: Mailbox<Listing>,
+}
+
+impl Cluster {
+    /// The length of the lease that this member can grant a gateway now, in ns, or why it can grant none.
+    pub fn lease_for_gateway(&self) -> Result<u64, &'static str> {
+        match self.lease_left_ms() {
+            // A founder may have yet to share its password.
+            _ if !self.is_settled() => Err("the member that was asked is starting"),
+            0 => Err("the member that was asked has no lease itself"),
+            left_ms => Ok(self.stretched_ns(LEASE_NS).min(left_ms * 1_000_000)),
+        }
+    }
 }
 
 impl Gateways {
