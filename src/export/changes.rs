@@ -137,6 +137,9 @@ impl<'a> Meaning<'a> {
             StagedEffect::Adopt(_) => return None,
             // These are sent beside the entries, so no follower gets them.
             StagedEffect::Begin { .. }
+            | StagedEffect::Patch { .. }
+            | StagedEffect::PatchGroup { .. }
+            | StagedEffect::Expect { .. }
             | StagedEffect::Members { .. }
             | StagedEffect::Node { .. }
             | StagedEffect::Release { .. } => return None,

@@ -91,7 +91,7 @@ impl Membership {
     }
 
     async fn meet(self: &Rc<Self>, seed: &str) -> Result<(), Failure> {
-        let client_address = seed.split_once('@').map_or(seed, |(address, _)| address);
+        let client_address = client_address(seed);
         let found = names::resolve_address(Host::Server, client_address)
             .await
             .ok()
@@ -242,8 +242,7 @@ impl Membership {
         // Until it is admitted, a node serves nothing. So it stays alone if it cannot even connect.
         let reached = async {
             // A lookup may take longer than an attempt to connect.
-            names::look_up(Address::host_of(seed.split_once('@').map_or(seed, |(address, _)| address)))
-                .await?;
+            names::look_up(Address::host_of(client_address(seed))).await?;
             Ok::<_, Failure>(self.links.link(&self.find(seed).await?.0, None).await?)
         };
         reached.await.map_err(|why| format!("cannot connect to {seed}: {why}"))?;
@@ -275,4 +274,9 @@ impl Membership {
             format!("has not been admitted so far ({why}); it goes on trying, and serves nothing until then")
         })
     }
+}
+
+/// The address of a `seed`, without the cluster port that may follow it.
+fn client_address(seed: &str) -> &str {
+    seed.split_once('@').map_or(seed, |(address, _)| address)
 }

@@ -11,10 +11,11 @@ use crate::engine::table;
 use crate::memory::{self, For};
 use crate::state::State;
 use crate::state::keyspace::Guard;
+use crate::state::keyspace::partition::Partition;
 use crate::state::log::item::Item;
 use crate::state::replication::catch_up::{Attempt, Incoming};
 use crate::state::replication::effect::staged;
-use crate::state::replication::recent::{EntryId, LogEntry, Recent};
+use crate::state::replication::recent::{EntryId, LogEntry};
 use crate::state::replication::{Head, Record, Replication, Role};
 use crate::state::stats::Stats;
 
@@ -140,17 +141,7 @@ impl Follower {
             Record::Part(_) if replication.is_whole && staged::refers(effects) => {
                 self.replay(state, guard, head.partition, effects, |_| {})
             }
-            Record::Last(_) if is_receiving => {
-                let Some(last) = named_entry(head, effects) else { return Verdict::Wrong };
-                replication.begin_at(last);
-                replication.restored = None;
-                replication.was_dropped_for_memory = false;
-                replication.incoming = Some(Incoming::done(Attempt::of(head)));
-                replication.log_applied(head.partition, &[]);
-                self.changes += guard.replaced_keys() as u64;
-                guard.drop_fallback(&state.lazyfree);
-                Verdict::Applied
-            }
+            Record::Last(_) if is_receiving => self.end(state, guard, head, effects),
             // The entry does not follow this copy, and the primary may be counting on it.
             Record::Entry(_) if replication.is_whole || replication.stream != 0 || counts_as_in_sync() => {
                 Verdict::Wrong
@@ -168,7 +159,8 @@ impl Follower {
         }
         let is_full = matches!(record, Record::Begin(_));
         // The copy may have been dropped or replaced since it was compared.
-        let fits = |own: &Replication| own.is_whole && Some(own.last_entry()) == named_entry(head, effects);
+        let base = named_entry(head, effects).map(|(base, _)| base);
+        let fits = |own: &Replication| own.is_whole && Some(own.last_entry()) == base;
         if !is_full && !guard.replication.as_deref().is_some_and(fits) {
             return Verdict::Wrong;
         }
@@ -182,6 +174,21 @@ impl Follower {
             replication.log(if is_full { Item::Begin(head.partition) } else { Item::Resume(head.partition) });
         }
         self.replay_part(state, guard, head.partition, &[])
+    }
+
+    /// Applies the last record of a catch-up.
+    fn end(&mut self, state: &State, guard: Guard<'_>, head: Head, body: &[u8]) -> Verdict {
+        let Some((last, effects)) = named_entry(head, body) else { return Verdict::Wrong };
+        self.changes += guard.replaced_keys() as u64;
+        self.replay(state, guard, head.partition, effects, |partition| {
+            partition.drop_fallback(&state.lazyfree);
+            let Some(own) = &mut partition.replication else { return };
+            own.begin_at(last);
+            own.restored = None;
+            own.was_dropped_for_memory = false;
+            own.incoming = Some(Incoming::done(Attempt::of(head)));
+            own.log_applied(head.partition, effects);
+        })
     }
 
     /// At a new primary: applies the `further` entries that another node has returned for `question`.
@@ -210,16 +217,19 @@ impl Follower {
     }
 
     fn replay_entry(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
-        self.replay(state, guard, partition, effects, |replication| {
-            replication.history.advance(replication.last_entry());
-            replication.log_applied(partition, effects);
-            replication.tidy_completions(&state.cluster);
+        self.replay(state, guard, partition, effects, |copy| {
+            let Some(own) = &mut copy.replication else { return };
+            own.history.advance(own.last_entry());
+            own.log_applied(partition, effects);
+            own.tidy_completions(&state.cluster);
         })
     }
 
     fn replay_part(&mut self, state: &State, guard: Guard<'_>, partition: u8, effects: &[u8]) -> Verdict {
-        self.replay(state, guard, partition, effects, |replication| {
-            replication.log(Item::Part(partition, effects))
+        self.replay(state, guard, partition, effects, |copy| {
+            copy.discount_fallback(&state.lazyfree);
+            let Some(own) = &mut copy.replication else { return };
+            own.log(Item::Part(partition, effects));
         })
     }
 
@@ -230,23 +240,22 @@ impl Follower {
         guard: Guard<'_>,
         partition: u8,
         effects: &[u8],
-        log: impl FnOnce(&mut Replication),
+        log: impl FnOnce(&mut Partition),
     ) -> Verdict {
         let applied = self.replayer.apply_and_hold(state, self.stats.worker(0), partition, guard, effects);
         let Ok(mut guard) = applied else {
             reset_after_failure(state, partition);
             return Verdict::Wrong;
         };
-        if let Some(replication) = &mut guard.replication {
-            log(replication);
-        }
+        log(&mut guard);
         Verdict::Applied
     }
 }
 
-/// The entry that a [`Record::Resume`] or [`Record::Last`] names.
-fn named_entry(head: Head, effects: &[u8]) -> Option<EntryId> {
-    Some(EntryId { epoch: u64::from_le_bytes(effects.try_into().ok()?), sequence: head.sequence })
+/// The entry that a [`Record::Resume`] or [`Record::Last`] names, and the rest of its `body`.
+fn named_entry(head: Head, body: &[u8]) -> Option<(EntryId, &[u8])> {
+    let (epoch, rest) = body.split_first_chunk()?;
+    Some((EntryId { epoch: u64::from_le_bytes(*epoch), sequence: head.sequence }, rest))
 }
 
 /// Resets a copy's last entry after a record has failed to apply, and undoes an unfinished catch-up. The copy may be
@@ -296,7 +305,7 @@ pub fn take_over(state: &State, node: NodeId, asked: &[Question], told: &[Positi
 fn note_applied(replication: &mut Replication, id: EntryId, effects: &[u8], has_other_replicas: bool) {
     debug_assert_eq!(id.sequence, replication.sequence + 1, "entries are applied without a gap");
     replication.keep_in_tail(id, effects);
-    if has_other_replicas && Recent::keeps(effects) {
+    if has_other_replicas && replication.recent.keeps(effects) {
         replication.recent.push(replication.last_entry(), LogEntry { id, effects: effects.to_vec() });
     } else {
         replication.recent.clear();

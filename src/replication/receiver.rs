@@ -242,6 +242,7 @@ impl Applier {
             let (record, effects) = Record::read(&mut records)?;
             // Decode a large value before the partition is locked, while the worker serves others.
             if effects.len() >= ahead::MIN_BYTES
+                && !matches!(record, Record::Last(_))
                 && let Some(offer) = Box::pin(ahead::decode(state, payload.slice_ref(effects))).await
             {
                 spawn_local(async move {

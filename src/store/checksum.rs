@@ -121,7 +121,8 @@ impl Checksum {
                 );
             }),
             Object::List(list) => {
-                let range = self.advance(STEP_ELEMENTS, list.len());
+                // Each step passes the nodes before its first element, so a long list takes longer steps.
+                let range = self.advance(STEP_ELEMENTS.max(list.node_count() / 8), list.len());
                 let mut index = range.start as u64;
                 if !range.is_empty() {
                     list.visit(range.clone(), |element| {

@@ -281,6 +281,11 @@ impl Db {
         self.table.find_hashed_mut(h, key)
     }
 
+    /// The entry of `key`, to stamp its nodes or follow its journal. Its contents must not change, as no snapshot or index is told.
+    pub fn find_to_follow(&mut self, h: u32, key: &[u8]) -> Option<&mut Entry> {
+        self.table.find_hashed_mut(h, key)
+    }
+
     /// Stores a value under `key`. `clock` computes the new access history from that of the previous value.
     #[inline]
     pub fn put(

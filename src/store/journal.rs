@@ -4,14 +4,15 @@
 //! stands for their contents. Neither costs more than a test or a store while nothing is copied.
 
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The name of a member or field, or the id of a pending entry.
 pub type Name = Box<[u8]>;
 
-type Names = Mutex<HashSet<Name, ahash::RandomState>>;
+/// They are sorted, so that a simulation cuts its parts alike in every run.
+type Names = Mutex<BTreeSet<Name>>;
 
 /// Tells its readers which names of a collection change. A clone has no readers.
 #[derive(Debug, Default)]

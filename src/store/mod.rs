@@ -15,6 +15,7 @@ pub mod checksum;
 pub mod compression;
 pub mod db;
 pub mod defrag;
+pub mod diff;
 pub mod digest;
 pub mod entry;
 pub mod extra;

@@ -411,6 +411,11 @@ impl<T: Keyed> Table<T> {
         self.segments.get(at).map(|segment| &*segment.items)
     }
 
+    /// [`Table::segment`] for a caller that is about to read all these items.
+    pub(crate) fn prefetched_segment(&self, at: usize) -> Option<&[T]> {
+        self.segment(at).inspect(|items| items.iter().for_each(T::prefetch))
+    }
+
     /// How the table is divided at present.
     #[inline]
     pub(crate) fn segments(&self) -> Segments {

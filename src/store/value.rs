@@ -1,6 +1,7 @@
 //! The values of keys other than strings, and Redis's names for their types and encodings.
 
 use super::defrag::{Mover, Position};
+use super::journal::Journal;
 use super::prefetch::prefetch_lines;
 use super::table::LookupStage;
 use super::types::bloom::Bloom;
@@ -64,6 +65,17 @@ impl Object {
             Object::Bloom(filter) => Some(filter.freeze().into_object()),
             Object::Json(_) => Some(self.clone()),
             _ => None,
+        }
+    }
+
+    /// The journal of a filter, or of a set, hash or sorted set that is a table.
+    pub fn journal(&mut self) -> Option<&mut Journal> {
+        match self {
+            Object::Set(set) => set.journal(),
+            Object::Hash(hash) => hash.journal(),
+            Object::ZSet(zset) => zset.journal(),
+            Object::Bloom(filter) => Some(filter.journal()),
+            Object::List(_) | Object::Stream(_) | Object::Json(_) => None,
         }
     }
 

@@ -213,6 +213,8 @@ fn both_releases_catch_each_other_up() {
     await_copies(&cluster);
     let mut client = cluster.nodes[0].connect();
     let for_all = |line: &'static str| (0..KEYS).map(move |n| line.replace('#', &n.to_string()));
+    // It is long enough for a patch, which only the newer release knows.
+    pipeline(&mut client, (0..2 * KEYS).map(|n| format!("RPUSH long {n:01000}")));
     for at in [1, 2] {
         assert_eq!(pipeline(&mut client, for_all("MSET {#}changed old {#}deleted old")), ["+OK"; KEYS]);
         signal(&cluster.nodes[at], "KILL");
@@ -220,6 +222,7 @@ fn both_releases_catch_each_other_up() {
         cluster.await_that("it is down", || cluster.status().contains("DOWN"));
         assert_eq!(pipeline(&mut client, for_all("SET {#}changed new")), ["+OK"; KEYS]);
         assert_eq!(pipeline(&mut client, for_all("DEL {#}deleted")), [":1"; KEYS]);
+        assert_eq!(pipeline(&mut client, [format!("LSET long 700 changed{at}")]), ["+OK"]);
         cluster.nodes[at] = start(at);
         await_copies(&cluster);
 
@@ -229,6 +232,8 @@ fn both_releases_catch_each_other_up() {
         cluster.await_that(&order, || pipeline(&mut client, [&order]) == ["+OK"]);
         cluster.await_that("it serves all", || info(&mut returned, "shoal_partitions_served") == 256);
         assert_eq!(pipeline(&mut returned, for_all("MGET {#}changed {#}deleted")), [r#"["new" nil]"#; KEYS]);
+        let long = pipeline(&mut returned, ["LLEN long", "LINDEX long 700"]);
+        assert_eq!(long, [format!(":{}", 2 * KEYS), format!(r#""changed{at}""#)]);
     }
     // The newer node was the primary of all partitions when the older one returned.
     assert!(info(&mut cluster.nodes[1].connect(), "shoal_catch_ups") >= 256, "{}", cluster.logs());

@@ -1,7 +1,7 @@
 //! Copies that catch up. In every run, a copy that gets the last record of a catch-up must equal its primary at the time of that record.
 //!
-//! Some runs have *ballast*: many keys of several types, of which few change during a fault. Nobody reads them, so only the comparison
-//! of copies judges them. In those runs, nodes also fail in the middle of a catch-up.
+//! Some runs have *ballast*: many keys of several types, of which few change during a fault. They also have a long value of each type, which
+//! changes all the time. Nobody reads these keys, so only the comparison of copies judges them. In those runs, nodes also fail in the middle of a catch-up.
 
 use crate::network::{Answer, Body, Heard};
 use crate::planted::Fault;
@@ -10,7 +10,45 @@ use crate::{SETTLES_MS, checks, consensus, faults, leaving, lists, node, settle,
 use shoal::internals::cluster::metadata::NodeId;
 use shoal::internals::state::replication::Record;
 use shoal::internals::state::replication::catch_up::{self, Query};
+use shoal::internals::store::diff::Reply;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// With these, a value of some dozen elements has the encoding of a long one.
+pub const SMALL_NODES: [(&str, &str); 5] = [
+    ("list-max-listpack-size", "4"),
+    ("stream-node-max-entries", "4"),
+    ("hash-max-listpack-entries", "8"),
+    ("set-max-listpack-entries", "8"),
+    ("zset-max-listpack-entries", "8"),
+];
+/// The keys of long values have this in their names.
+pub const LONG: &str = "long";
+const LONG_LEN: usize = 120;
+
+/// For each long value: the request that makes it, that which adds an element, and its other changes. `K` stands for the key, and `#` for a number.
+const LONG_VALUES: [(&str, &str, &[&str]); 8] = [
+    ("DEL K", "RPUSH K job-#", &["LPOP K", "LSET K # new", "LREM K 1 job-#", "LMOVE K K RIGHT LEFT"]),
+    (
+        "DEL K",
+        "HSET K field-# #",
+        &["HDEL K field-#", "HINCRBY K field-# 1", "HPEXPIRE K 3000 FIELDS 1 field-#"],
+    ),
+    ("DEL K", "SADD K member-#", &["SREM K member-#", "SPOP K"]),
+    ("DEL K", "ZADD K # member-#", &["ZINCRBY K 1 member-#", "ZPOPMIN K"]),
+    (
+        "XGROUP CREATE K group 0 MKSTREAM",
+        "XADD K 1-* job #",
+        &[
+            "XREADGROUP GROUP group one COUNT 9 STREAMS K >",
+            "XACK K group 1-#",
+            "XDEL K 1-#",
+            "XTRIM K MAXLEN 150",
+        ],
+    ),
+    ("SETRANGE K 5000 x", "SETRANGE K #0 #", &["APPEND K #"]),
+    ("JSON.SET K $ []", "JSON.ARRAPPEND K $ #000", &["JSON.SET K $[#] null", "JSON.ARRPOP K $ 0"]),
+    ("BF.RESERVE K 0.1 3000", "BF.ADD K #", &["PEXPIRE K 9000#"]),
+];
 
 /// What the catch-ups of a run have been.
 #[derive(Default)]
@@ -34,6 +72,9 @@ pub struct Counts {
     /// Those of a replica with writes that its primary lacked.
     diverged: u64,
     interrupted: u64,
+    /// The questions about the parts of long values, and those about their members.
+    described: u64,
+    listed: u64,
 }
 
 impl Counts {
@@ -43,6 +84,8 @@ impl Counts {
         self.compared += other.compared;
         self.diverged += other.diverged;
         self.interrupted += other.interrupted;
+        self.described += other.described;
+        self.listed += other.listed;
     }
 }
 
@@ -67,9 +110,11 @@ pub fn query(w: &mut World, at: usize, id: NodeId, queries: Vec<Query>) {
 }
 
 /// The answers of node `at`.
-pub fn answer(w: &mut World, at: usize, queries: &[Query]) -> Vec<catch_up::Answer> {
+pub fn answer(w: &mut World, at: usize, queries: &[Query]) -> catch_up::Answers {
     let mut answers = catch_up::answer(&w.nodes[at].state, queries);
-    for answer in &mut answers {
+    // Like a replica of the previous release.
+    answers.abilities.0.takes_patches &= !w.chance(10);
+    for answer in &mut answers.all {
         match answer {
             // Runs are too short to fill a history, so some replicas say that theirs does not reach back.
             catch_up::Answer::History { common, .. } if w.chance(25) => *common = None,
@@ -84,10 +129,20 @@ pub fn answer(w: &mut World, at: usize, queries: &[Query]) -> Vec<catch_up::Answ
             catch_up::Answer::Ranges { singles, .. } if w.errs(Fault::KeepsDeletedKeys, 100) => {
                 singles.iter_mut().flatten().for_each(|key| *key = Default::default())
             }
+            catch_up::Answer::Values(replies) => replies.iter_mut().for_each(|reply| note_reply(w, reply)),
             _ => {}
         }
     }
     answers
+}
+
+fn note_reply(w: &mut World, reply: &mut Reply) {
+    match reply {
+        Reply::Children(_) => w.catch_ups.counts.described += 1,
+        Reply::Names { names, .. } if w.errs(Fault::KeepsRemovedMembers, 100) => names.clear(),
+        Reply::Names { .. } => w.catch_ups.counts.listed += 1,
+        Reply::Unlike { .. } | Reply::Top { .. } | Reply::Noted => {}
+    }
 }
 
 /// Records what node `at` has, if its reconciler has just ended a catch-up.
@@ -129,9 +184,14 @@ pub fn after_record(w: &mut World, from: usize, at: usize, record: Record, was_w
         Record::Resume(_) => {
             w.catch_ups.counts.resumed += 1;
             if w.trouble && w.setting.ballast > 0 && w.chance(15) {
-                w.catch_ups.counts.interrupted += 1;
                 let victim = if w.chance(70) { from } else { at };
-                w.after(0, move |w| {
+                // Patches begin some round trips later.
+                let delay = if w.rng.bool() { 0 } else { w.between_ms(0, 100) };
+                w.after(delay, move |w| {
+                    if !w.trouble {
+                        return;
+                    }
+                    w.catch_ups.counts.interrupted += u64::from(!is_whole(w, at, record.head().partition));
                     if w.rng.bool() {
                         faults::crash(w, victim)
                     } else {
@@ -182,9 +242,29 @@ fn write(w: &mut World, nth: usize) {
     w.on_node(at, 0, move |w| sockets::execute(w, at, 0, line.split(' ').collect(), |_, _| {}));
 }
 
+/// Sends a pipeline on the long value `nth` to a random node: one that `makes` it, or a random change.
+fn write_long(w: &mut World, nth: usize, makes: bool) {
+    let (key, (first, adds, changes)) = (lists::name(w, LONG, nth), LONG_VALUES[nth]);
+    let lines = if makes {
+        Vec::from_iter([(first, 0)].into_iter().chain((1..LONG_LEN).map(|number| (adds, number))))
+    } else {
+        let line = if w.chance(40) { adds } else { changes[w.rng.usize(..changes.len())] };
+        vec![(line, w.rng.usize(1..LONG_LEN))]
+    };
+    let request = |(line, number): (&str, usize)| {
+        let line = line.replace('#', &number.to_string());
+        line.split(' ').map(|word| if word == "K" { &key } else { word }).collect()
+    };
+    let (requests, at) = (Vec::from_iter(lines.into_iter().map(request)), w.rng.usize(..w.nodes.len()));
+    w.on_node(at, 0, move |w| sockets::send(w, at, &Default::default(), &requests, |_, _| {}));
+}
+
 /// Fills in the ballast, and changes it until the faults end.
 pub fn begin(w: &mut World) {
     (0..w.setting.ballast).for_each(|nth| write(w, nth));
+    if w.setting.ballast > 0 {
+        (0..LONG_VALUES.len()).for_each(|nth| write_long(w, nth, true));
+    }
     go_on(w);
 }
 
@@ -192,6 +272,8 @@ fn go_on(w: &mut World) {
     if w.trouble && w.setting.ballast > 0 {
         let (nth, pause) = (w.rng.usize(..w.setting.ballast), w.between_ms(0, 60));
         write(w, nth);
+        let makes = w.rng.u32(..300) == 0;
+        write_long(w, nth % LONG_VALUES.len(), makes);
         w.after(pause, go_on);
     }
 }
@@ -211,7 +293,8 @@ pub fn setting(seed: u64) -> Setting {
 #[test]
 fn copies_are_equal_after_each_catch_up_under_all_faults() {
     let counts = crate::run_seeds(setting, 16).catch_ups;
-    let is_covered = counts.compared > 0 && counts.diverged > 0 && counts.interrupted > 0;
+    let is_covered =
+        ![counts.compared, counts.diverged, counts.interrupted, counts.described, counts.listed].contains(&0);
     assert!(is_covered || crate::seeds(16).count() < 16, "too little was tested: {counts:?}");
 }
 

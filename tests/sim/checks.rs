@@ -20,7 +20,8 @@ use shoal::internals::cluster::plan::plan;
 use shoal::internals::ordered::VecSet;
 use shoal::internals::state::keyspace::partition::partition_of;
 use shoal::internals::state::replication;
-use shoal::internals::store::entry::ValueRef;
+use shoal::internals::store::digest::Digest;
+use shoal::internals::store::entry::{Entry as Stored, ValueRef};
 use shoal::internals::store::rdb;
 use shoal::internals::store::table::Keyed;
 use std::collections::BTreeMap;
@@ -275,7 +276,14 @@ pub fn contents(w: &World, at: usize, number: u8) -> (Option<u64>, BTreeMap<Vec<
 /// The keys and values of database `db` in a partition on a node.
 pub fn keys_of(w: &World, at: usize, number: u8, db: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let partition = w.nodes[at].state.keyspace.enter(number);
-    let value = |value: ValueRef| match value {
+    // With the small nodes of a run with ballast, any list may be long enough for a patch.
+    let is_long = |entry: &Stored| {
+        let is_named_so = String::from_utf8_lossy(entry.key()).contains(crate::catching_up::LONG);
+        w.setting.ballast > 0 && (is_named_so || entry.type_name() == "list")
+    };
+    let value = |entry: &Stored| match entry.value() {
+        // The dump of a long value depends on how its copy was made.
+        _ if is_long(entry) => Digest::of_value(entry).to_string().into_bytes(),
         ValueRef::Inline(text) => text.to_vec(),
         ValueRef::Shared(text) => text.to_vec(),
         ValueRef::Compressed(text) => text.plain(),
@@ -286,7 +294,7 @@ pub fn keys_of(w: &World, at: usize, number: u8, db: usize) -> BTreeMap<Vec<u8>,
             bytes
         }
     };
-    partition.dbs[db].iter().map(|entry| (entry.key().to_vec(), value(entry.value()))).collect()
+    partition.dbs[db].iter().map(|entry| (entry.key().to_vec(), value(entry))).collect()
 }
 
 /// Checks that the replies received by clients can be explained.

@@ -55,7 +55,7 @@ pub enum Answer {
     Clock(Reading),
     Outcome(Outcome),
     Positions(Vec<Position>),
-    Copies(Vec<catch_up::Answer>),
+    Copies(catch_up::Answers),
 }
 
 /// The outcome of a request.

@@ -111,6 +111,9 @@ fn new_state(setting: &world::Setting, dir: Option<&TempDir>) -> Arc<State> {
         directives.extend(Cache::ALL.into_iter().filter_map(|cache| Some(("cache", cache.directive()?))));
         directives.extend(persistence.directives());
     }
+    if setting.ballast > 0 {
+        directives.extend(crate::catching_up::SMALL_NODES);
+    }
     // Hot strings would blur how full a cache is.
     if setting.compresses && memory.is_none() {
         directives.push(("compression", "yes"));

@@ -101,6 +101,8 @@ pub enum Fault {
     SkipsFirstMissedEntry,
     /// A comparison overlooks the keys that only the replica has.
     KeepsDeletedKeys,
+    /// A patch overlooks the members that only the replica has.
+    KeepsRemovedMembers,
     /// A primary takes entries for arrived that its replica has refused.
     OverlooksRefusals,
     /// A replica refuses the whole stream for one record. `refusals.rs` looks for this one.
@@ -112,10 +114,11 @@ pub enum Fault {
 const SEEDS: u64 = 100;
 
 /// Each bug, and words of the expected failure.
-const FAULTS: [(Fault, &[&str]); 41] = [
+const FAULTS: [(Fault, &[&str]); 42] = [
     (Fault::KeepsUnconfirmedWrites, &["differs after catching up"]),
     (Fault::SkipsFirstMissedEntry, &["differs after catching up"]),
     (Fault::KeepsDeletedKeys, &["differs after catching up"]),
+    (Fault::KeepsRemovedMembers, &["differs after catching up"]),
     (Fault::AcknowledgesEarly, &["no order explains"]),
     (Fault::OutstaysItsLease, &["at once"]),
     (Fault::OutstaysItsReadLease, &["no order explains"]),
@@ -380,9 +383,10 @@ fn setting(fault: Fault, seed: u64) -> Setting {
             Setting::with_workload(seed, Workload::Messages)
         }
         Fault::RunsTwiceForGateways => losing_answers(Setting { gateways: 1, clients: 8, ..usual }),
-        Fault::KeepsUnconfirmedWrites | Fault::SkipsFirstMissedEntry | Fault::KeepsDeletedKeys => {
-            crate::catching_up::setting(seed)
-        }
+        Fault::KeepsUnconfirmedWrites
+        | Fault::SkipsFirstMissedEntry
+        | Fault::KeepsDeletedKeys
+        | Fault::KeepsRemovedMembers => crate::catching_up::setting(seed),
         Fault::TrustsSplitReads
         | Fault::TrustsPipelinedReads
         | Fault::ReversesCombined

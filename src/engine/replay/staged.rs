@@ -29,21 +29,41 @@ impl Replayer {
                 held = self.run(state, stats, held, clock, db, arguments.as_args())?;
                 values(&mut held)?.give_back(arguments);
             }
-            StagedEffect::Text { staged, len, offset, text } => {
-                values(&mut held)?.write_text(staged, len, offset, text)?
-            }
+            StagedEffect::Text { staged, len, offset, text } => match held[0].1.patches_with(staged) {
+                Some(patches) => patches.write_text(staged, len, offset, text)?,
+                None => values(&mut held)?.write_text(staged, len, offset, text)?,
+            },
             StagedEffect::Begin { staged, shape } => values(&mut held)?.begin(staged, shape, &limits),
-            StagedEffect::Members { staged, count, body } => {
-                values(&mut held)?.set_members(staged, count, body, &limits)?
+            StagedEffect::Patch { staged, db, key } => held[0].1.open_patch(staged, db, key, &limits)?,
+            StagedEffect::PatchGroup { staged, stream, group } => {
+                held[0].1.patches_with(stream)?.open_group(staged, stream, group)?
             }
-            StagedEffect::Node { staged, stamp, body } => values(&mut held)?.add_node(staged, stamp, body)?,
+            StagedEffect::Members { staged, count, body } => match held[0].1.patches_with(staged) {
+                Some(patches) => patches.set_members(staged, count, body, &limits)?,
+                None => values(&mut held)?.set_members(staged, count, body, &limits)?,
+            },
+            StagedEffect::Node { staged, stamp, body } => match held[0].1.patches_with(staged) {
+                Some(patches) => patches.add_node(staged, stamp, body)?,
+                None => values(&mut held)?.add_node(staged, stamp, body)?,
+            },
             StagedEffect::Adopt(Adopt { staged, db, key, layout }) => {
-                let value = values(&mut held)?.finish(staged, layout, &limits)?;
+                let value = held[0].1.finish_staged(staged, layout, &limits)?;
                 let table = &mut held[0].1.dbs[db];
                 let entry = table.remove(hash(key), key)?.with_value(value);
                 table.insert(entry, clock.unix_ms);
             }
-            StagedEffect::Release { staged } => values(&mut held)?.release(staged, &state.lazyfree),
+            StagedEffect::Expect { staged, db, bytes } => {
+                values(&mut held)?.expect(staged, db, bytes);
+                held[0].1.dbs.touch(db);
+            }
+            StagedEffect::Release { staged } => {
+                if let Some(patches) = held[0].1.patches_with(staged) {
+                    patches.release(staged);
+                }
+                if let Some(db) = values(&mut held)?.release(staged, &state.lazyfree) {
+                    held[0].1.dbs.touch(db);
+                }
+            }
         }
         Some(held)
     }

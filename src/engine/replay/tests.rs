@@ -1,6 +1,7 @@
 mod attached;
 mod catching_up;
 mod large;
+mod patches;
 mod transactions;
 
 use super::*;
@@ -70,7 +71,7 @@ impl Partition {
         let own = self.replication.as_mut().unwrap();
         own.attach_to_catch_up(number, Arc::clone(stream), 0, 0);
         let query = own.query(number, stream.node).unwrap();
-        self.take_answer(stream.node, &query, Answer::Full(Cause::NoCopy));
+        self.take_answer(stream.node, Default::default(), &query, Answer::Full(Cause::NoCopy));
         self.continue_catch_up(number, stream.node, 1);
     }
 }

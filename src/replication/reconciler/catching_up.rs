@@ -12,12 +12,16 @@ use crate::state::State;
 use crate::state::cluster::syncs::Left;
 use crate::state::keyspace::partition::Partition;
 use crate::state::replication::Role;
-use crate::state::replication::catch_up::{Answer, CatchUp, Query};
+use crate::state::replication::catch_up::{Answer, Answers, CatchUp, Query};
 
 /// How many copies of one node are compared at a time. They share their round trips.
 const COMPARISONS_PER_NODE: usize = 8;
 /// The most slices of checksum work that one [`Reconciler::look`] does for each node. New maps wait meanwhile.
 const SLICES_PER_LOOK: usize = 32;
+/// The same for a partition whose clients wait for it.
+const UNSERVED_SLICES_PER_LOOK: usize = 128;
+/// The size of a batch of queries. That is several times the largest query, and half of what a link takes.
+const MAX_BATCH_BYTES: usize = 512 << 10;
 
 /// The batches of queries to other nodes.
 #[derive(Default)]
@@ -31,10 +35,10 @@ pub(super) struct Queries {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Task {
     is_full: bool,
-    /// False once the catch-up is comparing or sending.
-    awaits_turn: bool,
     /// False while the partition's promotion waits for this catch-up.
     is_served: bool,
+    /// False once the catch-up is comparing or sending.
+    awaits_turn: bool,
     /// The partition's rank by urgency.
     rank: usize,
     number: u8,
@@ -109,7 +113,7 @@ impl Reconciler {
                 if replica.stream.is_broken() {
                     continue;
                 }
-                catch_up.bound_memory(dbs);
+                catch_up.bound_memory(dbs, &state.lazyfree);
                 let awaits_turn = !catch_up.is_comparing() && !catch_up.has_begun();
                 let task = Task {
                     is_full: catch_up.cause().is_some(),
@@ -126,7 +130,7 @@ impl Reconciler {
         let mut left = VecMap::new();
         for (node, mut tasks) in all {
             tasks.cold_sort();
-            compare(state, node, &tasks);
+            compare(state, node, &tasks, self.pace.part());
             // A promotion sends its parts itself, as fast as it can.
             for task in tasks.iter().filter(|task| task.is_served) {
                 let is_last = is_last_copy(map, &map.partitions[usize::from(task.number)]);
@@ -164,7 +168,7 @@ impl Reconciler {
             // A hand-over may have been reported because no record was in flight, so none may be sent after that.
             let is_demoting = partition.replication.as_ref().is_some_and(|own| own.role == Role::Demoting);
             if is_demoting
-                || !catch_up.is_ready()
+                || !catch_up.can_send()
                 || !pace.has_room(now_ns)
                 || partition.lacks_room(node, is_last_copy).is_some()
                 || !partition.ask_for_rest(state.cluster.now_ns())
@@ -187,7 +191,11 @@ impl Reconciler {
         let query = |task: &Task| {
             state.keyspace.enter_unless_scripted(task.number)?.replication.as_ref()?.query(task.number, node)
         };
-        let queries: Vec<Query> = tasks.iter().filter_map(query).collect();
+        let fits = |bytes: &mut usize, query: Query| {
+            *bytes += postcard::serialized_size(&query).unwrap_or(0);
+            (*bytes <= MAX_BATCH_BYTES).then_some(query)
+        };
+        let queries: Vec<Query> = tasks.iter().filter_map(query).scan(0, fits).collect();
         if !queries.is_empty() {
             self.queries.in_flight.insert(node);
             self.actions.push(Action::Query { node, queries });
@@ -200,7 +208,7 @@ impl Reconciler {
         state: &State,
         node: NodeId,
         queries: &[Query],
-        answers: Option<Vec<Answer>>,
+        answers: Option<Answers>,
         now_ns: u64,
     ) -> Vec<Action> {
         self.queries.in_flight.remove(&node);
@@ -220,13 +228,13 @@ impl Reconciler {
         self.queries.failing_since_ns.remove(&node);
         let bytes = postcard::serialized_size(&(queries, &answers)).unwrap_or(0) as u64;
         state.cluster.syncs.lock().bytes += bytes;
-        if answers.iter().all(|answer| *answer == Answer::Later) {
+        if answers.all.iter().all(|answer| *answer == Answer::Later) {
             return Vec::new();
         }
         self.copied_bytes += bytes;
-        for (query, answer) in queries.iter().zip(answers) {
+        for (query, answer) in queries.iter().zip(answers.all) {
             if let Some(mut partition) = state.keyspace.enter_unless_scripted(query.partition) {
-                partition.take_answer(node, query, answer);
+                partition.take_answer(node, answers.abilities.0, query, answer);
             }
         }
         self.look(state, now_ns)
@@ -249,22 +257,22 @@ fn left_to_do(state: &State, node: NodeId, tasks: &[Task]) -> Option<Left> {
     left
 }
 
-/// Computes checksums for the first of the `tasks` that need a comparison with `node`.
-fn compare(state: &State, node: NodeId, tasks: &[Task]) {
+/// Computes checksums for the first of the `tasks` that need a comparison with `node`. `size` is that of a part.
+fn compare(state: &State, node: NodeId, tasks: &[Task], size: usize) {
     let enter = |task: &Task| {
         let partition = state.keyspace.enter_unless_scripted(task.number)?;
         partition.catch_up(node).is_some_and(CatchUp::needs_comparison).then_some(partition)
     };
     let mut slices = 0;
     for task in tasks.iter().filter(|task| task.needs_comparison).take(COMPARISONS_PER_NODE) {
-        while slices < SLICES_PER_LOOK
+        while slices < if task.is_served { SLICES_PER_LOOK } else { UNSERVED_SLICES_PER_LOOK }
             && let Some(mut partition) = enter(task)
             && partition.ask_for_rest(state.cluster.now_ns())
         {
-            if !partition.catch_up(node).is_some_and(CatchUp::is_comparing) {
+            if partition.catch_up(node).is_some_and(CatchUp::is_waiting) {
                 state.cluster.syncs.lock().comparisons += 1;
             }
-            if !partition.continue_comparison(node) {
+            if !partition.continue_comparison(node, size) {
                 break;
             }
             slices += 1;

@@ -19,7 +19,7 @@ use crate::state::replication::recent::EntryId;
 use crate::state::replication::{Role, history};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A history takes at most its partition's memory divided by this number.
+/// A history takes at most its partition's memory divided by this number, and so do a replica's recent entries.
 const HISTORY_DIVISOR: usize = 64;
 /// While a copy is behind, the history of even a small partition may take this much. It is capped so that all histories
 /// together take at most `maxmemory` divided by [`HISTORY_DIVISOR`].
@@ -141,8 +141,10 @@ impl Reconciler {
             let limit =
                 usual_limit.unwrap_or(own.history.limit()).max(if is_needed { needed_bytes } else { 0 });
             own.history.set_limit(limit.clamp(history::MIN_BYTES, MAX_HISTORY_BYTES), is_needed);
+            usual_limit.into_iter().for_each(|bytes| own.recent.set_limit(bytes));
             if is_due && !is_needed {
                 own.history.age();
+                own.recent.age();
             }
             self.keeping.history_bytes[usize::from(number)] = own.history.bytes();
         }

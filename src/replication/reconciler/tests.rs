@@ -109,7 +109,7 @@ impl Fixture {
         while let Some(action) = actions.pop_front() {
             match action {
                 Action::Query { node, queries } => {
-                    let answers = Some(vec![Answer::Full(Cause::NoCopy); queries.len()]);
+                    let answers = Some(vec![Answer::Full(Cause::NoCopy); queries.len()].into());
                     actions.extend(self.reconciler.told_answers(
                         &self.state,
                         node,

@@ -109,6 +109,12 @@ pub(crate) struct Expected {
     bytes: usize,
 }
 
+impl Expected {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for Expected {
     fn drop(&mut self) {
         self.pending_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -116,7 +122,7 @@ impl Drop for Expected {
 }
 
 impl Lazyfree {
-    /// Counts the `bytes` that an undo log keeps until its commit. Other keys would otherwise be evicted for them.
+    /// Counts the `bytes` that a transaction or a catch-up keeps until its end. Other keys would otherwise be evicted for them.
     pub(crate) fn expect(&self, bytes: usize) -> Expected {
         self.announce(bytes);
         Expected { pending_bytes: Arc::clone(&self.pending_bytes), bytes }
@@ -205,7 +211,7 @@ impl Lazyfree {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// The approximate size of the queued values, in bytes.
+    /// The approximate size of the queued values and of what is [expected](Lazyfree::expect), in bytes.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.pending_bytes.load(Ordering::Acquire)
     }

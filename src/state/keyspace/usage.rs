@@ -143,7 +143,9 @@ impl Usage {
         // Not all that there may be: a gateway allows for 16,384 in each partition.
         let count = added.bytes.len().max(partition.dbs.used().count());
         added.bytes.resize(count, 0);
+        let catching_up = partition.replication.as_deref().filter(|own| !own.is_whole);
         partition.dbs.weigh(counted, count, |db, bytes| {
+            let bytes = bytes + catching_up.map_or(0, |own| own.staged.expected_in(db));
             let growth = bytes.wrapping_sub(std::mem::replace(&mut added.bytes[db], bytes));
             if growth != 0 {
                 self.add(db.min(MAX_CACHES), growth);

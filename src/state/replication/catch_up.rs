@@ -1,15 +1,17 @@
-//! Catching up: a primary makes another node's copy equal to its own, by sending the present state of the keys that differ.
+//! Catching up: a primary makes another node's copy equal to its own, by sending the present state of what differs.
 //!
 //! | stage | what happens | file |
 //! |---|---|---|
 //! | asking | the replica says where its copy ends. If both histories reach back to a common entry, they name the keys | `history.rs` |
 //! | comparing | otherwise both nodes compute checksums, and narrow down where these differ | `catch_up/comparing.rs` |
 //! | sending | the keys are sent in parts, and then those that have changed meanwhile | `catch_up/sending.rs` |
+//! | | a long value is first compared with the replica's, and only its differences are sent | `catch_up/diffing.rs` |
 //!
 //! A *full sync* is the catch-up of an empty copy, in which all keys differ. The partition is served throughout, and the replica gets
 //! no entries until the last part. Its side is in `catch_up/receiving.rs`.
 
 mod comparing;
+mod diffing;
 mod large;
 mod messages;
 mod receiving;
@@ -18,7 +20,7 @@ mod survey;
 mod transfer;
 
 pub(crate) use messages::Cause;
-pub use messages::{Answer, Query};
+pub use messages::{Abilities, Answer, Answers, Query};
 pub use receiving::answer;
 pub(crate) use receiving::{Attempt, Incoming};
 pub(crate) use sending::PART_BYTES;
@@ -29,6 +31,7 @@ use super::{Head, Record, ReplicaLink, Replication, ReplicationStream};
 use crate::cluster::metadata::NodeId;
 use crate::memory::Aside;
 use crate::state::caches::bit;
+use crate::state::keyspace::lazyfree::{Expected, Lazyfree};
 use crate::state::keyspace::partition::{Dbs, Partition};
 use crate::store::db::Db;
 use crate::store::table::Keyed;
@@ -47,9 +50,13 @@ pub(crate) struct CatchUp {
     /// The version of the map under which it was started.
     version: u64,
     stage: Stage,
+    /// What the replica can do, once it has answered.
+    abilities: Abilities,
     /// The memory of the key names that are yet to be sent. It does not count against `maxmemory`, because each key that
     /// was evicted for it would add another name.
     memory: Aside,
+    /// Neither does the snapshot of a long string. It is announced ahead, as the write that copies the string would evict at once.
+    snapshots: Option<Expected>,
 }
 
 enum Stage {
@@ -81,6 +88,11 @@ impl CatchUp {
         self.sending().is_some()
     }
 
+    /// Whether there is a record to send.
+    pub(crate) fn can_send(&self) -> bool {
+        self.sending().is_some_and(|sending| !sending.awaits_diffs())
+    }
+
     /// Whether the replica has been told that parts follow.
     pub(crate) fn has_begun(&self) -> bool {
         self.sending().is_some_and(|sending| sending.has_begun)
@@ -94,9 +106,18 @@ impl CatchUp {
         }
     }
 
-    /// Whether the copies are being compared, or wait for that.
+    /// Whether the copies or some of their values are being compared, or wait for that.
     pub(crate) fn needs_comparison(&self) -> bool {
-        matches!(self.stage, Stage::Waiting(_) | Stage::Comparing(..))
+        match &self.stage {
+            Stage::Asking => false,
+            Stage::Waiting(_) | Stage::Comparing(..) => true,
+            Stage::Sending(sending) => sending.large.is_comparing(),
+        }
+    }
+
+    /// Whether the copies wait for their turn to be compared.
+    pub(crate) fn is_waiting(&self) -> bool {
+        matches!(self.stage, Stage::Waiting(_))
     }
 
     pub(crate) fn is_comparing(&self) -> bool {
@@ -108,18 +129,19 @@ impl CatchUp {
         self.sending().map_or(0, |sending| sending.keys_left(dbs))
     }
 
-    /// The memory that the next large value takes, in bytes.
+    /// By how many bytes the replica grows for the next large value.
     pub(crate) fn next_large_bytes(&self, dbs: &Dbs) -> usize {
         self.sending().map_or(0, |sending| sending.large.next_bytes(dbs))
     }
 
     fn make_full(&mut self, cause: Cause) {
-        self.stage = Stage::Sending(Box::new(Sending::everything(cause)));
+        self.stage = Stage::Sending(Box::new(Sending::everything(cause, self.abilities)));
     }
 
     /// Accounts for the memory of the key names, and switches to a full sync, which needs none, if they are most of a
     /// large partition's keys. Call this regularly.
-    pub(crate) fn bound_memory(&mut self, dbs: &Dbs) {
+    pub(crate) fn bound_memory(&mut self, dbs: &Dbs, lazyfree: &Lazyfree) {
+        self.snapshots = self.sending().map(|sending| lazyfree.expect(sending.large.diffs.snapshot_bytes()));
         let named = match &self.stage {
             Stage::Asking | Stage::Waiting(_) => 0,
             Stage::Comparing(_, comparison) => comparison.differing.len(),
@@ -138,8 +160,8 @@ impl CatchUp {
         if comparison.is_done() && !comparison.adds_up() {
             self.stage = Stage::Waiting(*last);
         } else if comparison.is_done() {
-            self.stage =
-                Stage::Sending(Box::new(Sending::keys(*last, std::mem::take(&mut comparison.differing))));
+            let keys = std::mem::take(&mut comparison.differing);
+            self.stage = Stage::Sending(Box::new(Sending::keys(*last, keys, self.abilities)));
         } else if comparison.is_futile() {
             self.make_full(Cause::MostlyChanged);
         }
@@ -162,7 +184,13 @@ impl Replication {
             partition,
             stream,
             begun,
-            CatchUp { version, stage: Stage::Asking, memory: Aside::default() },
+            CatchUp {
+                version,
+                stage: Stage::Asking,
+                abilities: Abilities::default(),
+                memory: Aside::default(),
+                snapshots: None,
+            },
         ));
     }
 
@@ -186,7 +214,10 @@ impl Replication {
         let ask = match &catch_up.stage {
             Stage::Asking => Ask::History(self.history.spans()),
             Stage::Comparing(_, comparison) => comparison.ask()?,
-            Stage::Waiting(_) | Stage::Sending(_) => return None,
+            Stage::Waiting(_) => return None,
+            Stage::Sending(sending) => {
+                Ask::Values(Some(sending.large.diffs.questions()).filter(|all| !all.is_empty())?)
+            }
         };
         let attempt = Attempt { stream: replica.stream.number, version: catch_up.version };
         Some(Query { partition, epoch: self.epoch, attempt, ask })
@@ -205,8 +236,8 @@ impl Partition {
             .as_ref()
     }
 
-    /// Takes the `answer` of `node`, unless `query` was for an earlier catch-up.
-    pub(crate) fn take_answer(&mut self, node: NodeId, query: &Query, answer: Answer) {
+    /// Takes the `answer` of `node`, which has these `abilities`, unless `query` was for an earlier catch-up.
+    pub(crate) fn take_answer(&mut self, node: NodeId, abilities: Abilities, query: &Query, answer: Answer) {
         let Some(own) = self.replication.as_deref_mut().filter(|own| own.epoch == query.epoch) else {
             return;
         };
@@ -217,14 +248,18 @@ impl Partition {
         let Some(catch_up) = catch_up.filter(|catch_up| catch_up.version == query.attempt.version) else {
             return;
         };
+        catch_up.abilities = abilities;
         match (&mut catch_up.stage, answer) {
+            (Stage::Sending(sending), Answer::Values(replies)) if let Ask::Values(questions) = &query.ask => {
+                sending.large.diffs.take(questions, replies);
+            }
             (Stage::Sending(_), _) | (_, Answer::Later) => {}
             (_, Answer::Full(cause)) => catch_up.make_full(cause),
             (Stage::Asking, Answer::History { last, common, keys }) => {
                 catch_up.stage = match common.and_then(|common| own.history.changed_after(common)) {
                     Some(mut changed) => {
                         changed.extend(keys);
-                        Stage::Sending(Box::new(Sending::keys(last, changed)))
+                        Stage::Sending(Box::new(Sending::keys(last, changed, abilities)))
                     }
                     None => Stage::Waiting(last),
                 };
@@ -237,16 +272,21 @@ impl Partition {
         }
     }
 
-    /// Begins or continues the comparison with the copy on `node`. Returns whether there were checksums to compute.
-    pub(crate) fn continue_comparison(&mut self, node: NodeId) -> bool {
+    /// Begins or continues the comparison with the copy on `node`. Returns whether there was work to do. `size` is that of a part.
+    pub(crate) fn continue_comparison(&mut self, node: NodeId, size: usize) -> bool {
         debug_assert!(!self.is_dirty(), "a checksum would include uncommitted changes");
         let Some(own) = self.replication.as_deref_mut() else { return false };
         let skipped = own.unreplicated;
         let Some(catch_up) = own.replica(node).and_then(|replica| replica.catch_up.as_mut()) else {
             return false;
         };
-        if let Stage::Waiting(last) = catch_up.stage {
-            catch_up.stage = Stage::Comparing(last, Box::new(Comparison::new(fastrand::u64(..), skipped)));
+        match &mut catch_up.stage {
+            Stage::Waiting(last) => {
+                catch_up.stage =
+                    Stage::Comparing(*last, Box::new(Comparison::new(fastrand::u64(..), skipped)));
+            }
+            Stage::Sending(sending) => return sending.large.compare_more(&mut self.dbs, size),
+            Stage::Asking | Stage::Comparing(..) => {}
         }
         let Stage::Comparing(_, comparison) = &mut catch_up.stage else { return false };
         let has_worked = comparison.survey_more(&self.dbs);
@@ -266,9 +306,8 @@ impl Partition {
         let own = self.replication.as_deref_mut()?;
         let Replication { epoch, sequence, made_in, unreplicated, .. } = *own;
         let replica = own.replica(node)?;
-        let CatchUp { version, stage: Stage::Sending(sending), .. } = replica.catch_up.as_mut()? else {
-            return None;
-        };
+        let catch_up = replica.catch_up.as_mut().filter(|catch_up| catch_up.can_send())?;
+        let CatchUp { version, stage: Stage::Sending(sending), .. } = catch_up else { return None };
         let head =
             Head { partition: number, epoch, sequence, stream: replica.stream.number, origin: *version };
         if !sending.has_begun {
@@ -284,19 +323,19 @@ impl Partition {
             return Some((replica.last, 0));
         }
         let mut part = Vec::with_capacity(size + size / 4);
-        let is_last = sending.next_part(&mut self.dbs, unreplicated, size, &mut part);
-        if is_last {
-            self.write_all_but_keys(&mut part);
+        let mut closing = sending.next_part(&mut self.dbs, unreplicated, size, &mut part);
+        if let Some(closing) = &mut closing {
+            // Records for retries may name values, so they follow the patches. A replica of 0.4.0 takes no effects in the last record.
+            self.write_all_but_keys(if closing.is_empty() { &mut part } else { closing });
             self.replication.as_mut()?.restart_move();
         }
         let replica = self.replication.as_mut()?.replica(node)?;
         replica.append(&Record::Part(head), &part);
-        if is_last {
-            replica.append(&Record::Last(head), &made_in.to_le_bytes());
-            replica.sync_end = replica.last;
-            replica.catch_up = None;
-        }
-        Some((replica.last, part.len()))
+        let Some(closing) = closing else { return Some((replica.last, part.len())) };
+        replica.append(&Record::Last(head), &[&made_in.to_le_bytes(), &closing[..]].concat());
+        replica.sync_end = replica.last;
+        replica.catch_up = None;
+        Some((replica.last, part.len() + closing.len()))
     }
 
     /// Writes what a copy has besides its keys: its ledger, completion records and notices. These are mostly short-lived,

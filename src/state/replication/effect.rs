@@ -284,7 +284,7 @@ pub(crate) fn write_commit(out: &mut Vec<u8>, id: TransactionId, partitions: Par
 }
 
 /// Writes the length and the encoding of `value`. It may be large, so it is measured first and then copied only once.
-fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
+pub(crate) fn encoded(out: &mut Vec<u8>, value: &impl Serialize) {
     let len = encoded_len(value);
     number(out, len as u64);
     out.reserve(len + LATER_EFFECTS_BYTES);

@@ -26,8 +26,8 @@ pub enum Record {
     Entry(Head),
     /// A part of the partition's contents, or of a staged argument, as effects.
     Part(Head),
-    /// The end of a catch-up: the copy is now complete. Instead of effects it carries the epoch in which the
-    /// last entry was written, as 8 bytes in little-endian order.
+    /// The end of a catch-up: the copy is now complete. It carries the epoch in which the last entry was written, as
+    /// 8 bytes in little-endian order. If there are patches, the effects that finish them follow.
     Last(Head),
     /// The start of a full sync: the replica begins an empty copy.
     Begin(Head),

@@ -2,8 +2,8 @@
 //!
 //! A replica applies its stream in order, so a large record would delay all records behind it. Instead the replica
 //! builds the value beside its keys, under a number ([`Staged`]), from the effects of `effect/staged.rs`.
-//! Two things are staged: the large arguments of a request, before it runs ([`Argument`]), and the large values of a full
-//! sync (`catch_up/transfer.rs`).
+//! Two things are staged: the large arguments of a request, before it runs ([`Argument`]), and the large values of a
+//! catch-up (`catch_up/transfer.rs`). These may begin as the value that the replica has ([`Patches`]).
 //!
 //! Only forwarded requests are staged, so a primary forwards such a request of its own client to itself.
 //!
@@ -12,9 +12,14 @@
 //! has acknowledged it.
 
 mod argument;
+mod members;
+mod patches;
 mod staged;
+mod value;
 
 pub(crate) use argument::{Argument, is_worth_staging};
+pub(crate) use members::Named;
+pub(crate) use patches::Patches;
 pub(crate) use staged::Staged;
 
 /// The kinds of staged collections.

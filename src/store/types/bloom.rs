@@ -174,7 +174,7 @@ impl Bloom {
     }
 
     /// Up to `most` bytes from `offset` on, all of one link; `None` beyond the last.
-    fn read(&self, offset: u64, most: usize) -> Option<Vec<u8>> {
+    pub(crate) fn read(&self, offset: u64, most: usize) -> Option<Vec<u8>> {
         let ((link, at), mut bytes) = (self.locate(offset)?, Vec::new());
         let bits = &self.links[link].bits;
         bits.read(at..bits.len().min(at + most), &mut bytes);

@@ -407,7 +407,7 @@ impl Hash {
     }
 
     /// The journal of a large hash.
-    pub fn journal(&mut self) -> Option<&mut Journal> {
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Table(fields) = &mut self.form else { return None };
         Some(&mut fields.journal)
     }
@@ -425,7 +425,7 @@ impl Hash {
         nth: usize,
     ) -> Option<impl Iterator<Item = (&[u8], &[u8], Option<u64>)>> {
         let Form::Table(fields) = &self.form else { return None };
-        let rest = fields.table().segment(segment)?[nth..].iter();
+        let rest = fields.table().prefetched_segment(segment)?[nth..].iter();
         Some(rest.map(|field| (field.key(), field.value(), field.expiry_ms())))
     }
 

@@ -16,6 +16,7 @@ mod tests;
 
 use super::listpack::{self, Element, Listpack, Needle};
 use crate::defrag::{Mover, Position};
+use crate::diff::Piece;
 use quicklist::Quicklist;
 use std::ops::Range;
 
@@ -139,11 +140,53 @@ impl List {
         for listpack in listpacks {
             quicklist.append_listpack(listpack, limits);
         }
+        List::from_quicklist(quicklist, limits)
+    }
+
+    /// The list that consists of `pieces`, which keep elements of this one by their indexes; `None` if they do not fit it.
+    pub fn patched(self, pieces: Vec<Piece<Listpack>>, limits: ListLimits) -> Option<List> {
+        let mut old = match self.form {
+            Form::Listpack(only) => Quicklist::from(only.listpack),
+            Form::Quicklist(quicklist) => *quicklist,
+        };
+        let mut all = Vec::with_capacity(pieces.len());
+        let mut kept = Vec::new();
+        for piece in pieces {
+            match piece {
+                Piece::New(listpack) => all.push(vec![listpack]),
+                Piece::Kept(range) => {
+                    kept.push((range.start, range.end, all.len()));
+                    all.push(Vec::new());
+                }
+            }
+        }
+        // The old list is taken apart from its front, whatever the order of the pieces.
+        kept.sort_unstable();
+        let mut taken = 0;
+        for (start, end, nth) in kept {
+            old.take_front(start.checked_sub(taken)?)?;
+            all[nth] = old.take_front(end.checked_sub(start)?)?;
+            taken = end;
+        }
+        let mut new = Quicklist::default();
+        all.into_iter().for_each(|listpacks| new.append_joined(listpacks, limits));
+        List::from_quicklist(new, limits)
+    }
+
+    fn from_quicklist(quicklist: Quicklist, limits: ListLimits) -> Option<List> {
         (quicklist.len() > 0).then(|| {
             let mut list = List { form: Form::Quicklist(Box::new(quicklist)) };
             list.stand_alone(limits, false);
             list
         })
+    }
+
+    /// The number of its listpacks.
+    pub fn node_count(&self) -> usize {
+        match &self.form {
+            Form::Listpack(_) => 1,
+            Form::Quicklist(quicklist) => quicklist.node_count(),
+        }
     }
 
     /// The listpacks of the list in order, for a dump.

@@ -139,7 +139,7 @@ impl Listpack {
 
     /// Number of elements. Walks the listpack if it has held 65535 elements or more, because the header
     /// cannot store such counts.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match self.count() {
             UNCOUNTED => self.positions_from(HEADER).count(),
             count => usize::from(count),
@@ -390,6 +390,20 @@ impl Listpack {
             "split within an entry"
         );
         tail
+    }
+
+    /// Removes and returns the first `count` elements; `None` if there are fewer.
+    pub fn take_front(&mut self, count: usize) -> Option<Listpack> {
+        let rest = match self.seek(count.try_into().ok()?) {
+            Some(position) => self.split_off(position),
+            None => (count == self.len()).then(Listpack::new)?,
+        };
+        Some(std::mem::replace(self, rest))
+    }
+
+    /// A copy of the elements in these `ranges` of indexes.
+    pub fn excerpt(&self, ranges: impl Iterator<Item = std::ops::Range<usize>>) -> Listpack {
+        Listpack::of(ranges.flat_map(|range| self.iter().skip(range.start).take(range.len())))
     }
 
     /// Appends the elements of `other`.

@@ -269,7 +269,7 @@ impl Set {
     }
 
     /// The journal of a large set.
-    pub fn journal(&mut self) -> Option<&mut Journal> {
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Table(members) = &mut self.form else { return None };
         Some(&mut members.journal)
     }
@@ -283,7 +283,7 @@ impl Set {
     /// The members in a segment of a table, from the `nth` on; `None` after the last segment.
     pub(crate) fn members_in(&self, segment: usize, nth: usize) -> Option<impl Iterator<Item = &[u8]>> {
         let Form::Table(members) = &self.form else { return None };
-        Some(members.table.segment(segment)?[nth..].iter().map(Keyed::key))
+        Some(members.table.prefetched_segment(segment)?[nth..].iter().map(Keyed::key))
     }
 
     // Random members.

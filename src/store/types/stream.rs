@@ -10,16 +10,17 @@ mod checkpoint;
 mod group;
 mod loose;
 mod node;
+mod patch;
 mod producers;
 mod progress;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use checkpoint::Checkpoint;
-pub use group::Group;
-pub use group::LoosePending;
+pub use group::{Group, LoosePending, Pending};
 pub use loose::LooseNode;
 pub(crate) use node::Pairs;
+pub use patch::{Deletions, IdRange};
 pub use producers::Producers;
 
 use super::listpack::Listpack;

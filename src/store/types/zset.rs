@@ -532,7 +532,7 @@ impl ZSet {
     }
 
     /// The journal of a large set.
-    pub fn journal(&mut self) -> Option<&mut Journal> {
+    pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
         let Form::Large(large) = &mut self.form else { return None };
         Some(&mut large.journal)
     }
@@ -541,6 +541,12 @@ impl ZSet {
     pub fn names_in(&self, segment: usize) -> Option<Vec<Name>> {
         let Form::Large(large) = &self.form else { return None };
         large.members.keys_in(segment)
+    }
+
+    /// The members in one segment of a large set, with their scores; `None` after the last segment.
+    pub(crate) fn members_in(&self, segment: usize) -> Option<impl Iterator<Item = (&[u8], f64)>> {
+        let Form::Large(large) = &self.form else { return None };
+        Some(large.members.prefetched_segment(segment)?.iter().map(|member| (member.bytes(), member.head())))
     }
 
     // Encodings.

@@ -6,10 +6,11 @@ use shoal_testkit::Server;
 use shoal_testkit::resp::Client;
 
 use super::Meter;
+use crate::cluster::gateways::gateway_of;
 use crate::harness::asking::{reply_text, says};
 use crate::harness::cluster::{Cluster, key_at, signal};
 use crate::harness::leases::LONGEST_LEASE;
-use crate::harness::{node, text};
+use crate::harness::text;
 
 fn start() -> (Cluster, String) {
     let cluster = Cluster::start_with(3, &["--workers", "1", LONGEST_LEASE, "--region-auto", "no"]);
@@ -51,8 +52,7 @@ fn a_worker_leaves_its_queues_with_the_attempt_that_gets_its_job() {
 
 /// A gateway with a worker that is blocked in `request`, in the queue of `key`. The gateway stands still, so the worker is slow to fetch its job.
 fn slow_worker(cluster: &Cluster, request: &str, key: &str) -> (Server, Client) {
-    let gateway =
-        node(&["--gateway", "yes", "--workers", "1", "--join", &cluster.nodes[0].resp_addr().to_string()]);
+    let gateway = gateway_of(&cluster.nodes[0].resp_addr().to_string(), &["--workers", "1"]);
     cluster.await_that("it does not serve", || says(&mut gateway.connect(), &format!("RPOP {key}")) == "nil");
     let mut worker = gateway.connect();
     worker.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");

@@ -4,6 +4,7 @@
 
 mod contents;
 mod files;
+mod long_values;
 mod memory;
 mod pauses;
 mod rebuilds;

@@ -9,12 +9,12 @@ use crate::state::transaction::{KeyLocks, TransactionId};
 use crate::state::unix_ms;
 
 impl Pair {
-    fn own<R>(&self, state: &State, visit: impl FnOnce(&mut Replication) -> R) -> R {
+    pub(super) fn own<R>(&self, state: &State, visit: impl FnOnce(&mut Replication) -> R) -> R {
         visit(state.keyspace.enter(self.number).replication.as_mut().unwrap())
     }
 
     /// Gives the replica a full sync, and then cuts it off.
-    fn synced(mut self) -> Pair {
+    pub(super) fn synced(mut self) -> Pair {
         for state in [&self.primary, &self.replica] {
             self.own(state, |own| own.history.set_limit(1 << 20, false));
         }
@@ -25,7 +25,7 @@ impl Pair {
     }
 
     /// Begins a catch-up, which has to compare the copies if the primary `forgets` its history.
-    fn resume(&mut self, forgets: bool) {
+    pub(super) fn resume(&mut self, forgets: bool) {
         self.stream = ReplicationStream::new(2, self.stream.number + 1);
         self.own(&self.primary, |own| {
             if forgets {
@@ -36,16 +36,16 @@ impl Pair {
     }
 
     /// Takes one step of the catch-up; returns the bytes of its messages, or `None` if it is over.
-    fn step(&mut self) -> Option<usize> {
+    pub(super) fn step(&mut self) -> Option<usize> {
         let mut partition = self.primary.keyspace.enter(self.number);
         partition.catch_up(2)?;
         if !partition.is_dirty() {
-            partition.continue_comparison(2);
+            partition.continue_comparison(2, 200);
         }
         let bytes = if let Some(query) = partition.replication.as_ref()?.query(self.number, 2) {
-            let answer = catch_up::answer(&self.replica, std::slice::from_ref(&query)).remove(0);
-            let bytes = postcard::to_vec(&(&query, &answer)).unwrap().len();
-            partition.take_answer(2, &query, answer);
+            let mut answers = catch_up::answer(&self.replica, std::slice::from_ref(&query));
+            let bytes = postcard::to_vec(&(&query, &answers.all[0])).unwrap().len();
+            partition.take_answer(2, answers.abilities.0, &query, answers.all.remove(0));
             bytes
         } else {
             partition.continue_catch_up(self.number, 2, 200).map_or(0, |(_, bytes)| bytes)
@@ -56,14 +56,14 @@ impl Pair {
     }
 
     /// Does a whole catch-up, and cuts the replica off again. Returns the bytes that it has taken.
-    fn catch_up(&mut self, forgets: bool) -> usize {
+    pub(super) fn catch_up(&mut self, forgets: bool) -> usize {
         self.resume(forgets);
         let bytes = std::iter::from_fn(|| self.step()).sum();
         self.own(&self.primary, |own| own.detach(2));
         bytes
     }
 
-    fn checksums(&self) -> [u64; 2] {
+    pub(super) fn checksums(&self) -> [u64; 2] {
         [&self.primary, &self.replica].map(|state| state.keyspace.enter(self.number).checksum())
     }
 }
@@ -204,11 +204,11 @@ fn a_comparison_that_overlooks_a_difference_starts_over() {
     pair.resume(true);
     (0..2).for_each(|_| _ = pair.step());
     let query = pair.own(&pair.primary, |own| own.query(pair.number, 2)).unwrap();
-    let mut answer = catch_up::answer(&pair.replica, std::slice::from_ref(&query)).remove(0);
+    let mut answer = catch_up::answer(&pair.replica, std::slice::from_ref(&query)).all.remove(0);
     let Answer::Ranges { singles, .. } = &mut answer else { panic!("{answer:?}") };
     // The short hashes of both names happen to be the same.
     assert!(singles[0].take().is_some());
-    pair.primary.keyspace.enter(pair.number).take_answer(2, &query, answer);
+    pair.primary.keyspace.enter(pair.number).take_answer(2, Default::default(), &query, answer);
     while pair.step().is_some() {}
     pair.assert_equal("compared again");
 }

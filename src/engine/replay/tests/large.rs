@@ -18,6 +18,8 @@ pub(super) struct Pair {
     pub(super) number: u8,
     /// The size of the largest record so far.
     largest: usize,
+    /// The size of the latest one.
+    pub(super) last_bytes: usize,
 }
 
 impl Pair {
@@ -25,7 +27,7 @@ impl Pair {
         let (primary, replica) = (node(Role::Primary, None), node(Role::Replica, None));
         let (client, follower) = (peer(&primary, u64::MAX, None), Follower::new(&replica, 1));
         let (stream, number) = (ReplicationStream::new(2, 1), partition_of(b"{t}"));
-        Pair { primary, client, replica, follower, stream, number, largest: 0 }
+        Pair { primary, client, replica, follower, stream, number, largest: 0, last_bytes: 0 }
     }
 
     /// Makes a large value of each type.
@@ -71,6 +73,7 @@ impl Pair {
         let mut rest = &bytes[..];
         while let Some((record, effects)) = Record::read(&mut rest) {
             self.largest = self.largest.max(effects.len());
+            self.last_bytes = effects.len();
             assert_eq!(self.follower.apply(&self.replica, record, effects), Verdict::Applied, "{record:?}");
         }
     }
@@ -86,7 +89,7 @@ impl Pair {
 }
 
 /// The keys of a partition with their values and expiries, whatever the order of their tables.
-fn values(state: &State, number: u8) -> std::collections::BTreeMap<String, Vec<Vec<u8>>> {
+pub(super) fn values(state: &State, number: u8) -> std::collections::BTreeMap<String, Vec<Vec<u8>>> {
     let value = |entry: &Entry| {
         let mut parts: Vec<Vec<u8>> = match entry.value() {
             ValueRef::Object(Object::Set(set)) => set.iter().map(|member| member.to_vec()).collect(),
@@ -96,6 +99,8 @@ fn values(state: &State, number: u8) -> std::collections::BTreeMap<String, Vec<V
                 hash.iter().map(|(name, value)| field(name.to_vec(), value.to_vec()).into_bytes()).collect()
             }
             ValueRef::Shared(text) => vec![text.to_vec()],
+            // The nodes of a list that has been patched may end elsewhere.
+            ValueRef::Object(Object::List(list)) => vec![format!("{:?}", Vec::from_iter(list)).into_bytes()],
             other => {
                 let mut dump = Vec::new();
                 rdb::append_value(other, false, &mut dump);
@@ -167,6 +172,23 @@ pub(super) const CHANGES: &[&str] = &[
     "PEXPIRE {t}z 100000",
 ];
 
+/// Writes that give keys of [`Pair::filled`] other values.
+pub(super) const REPLACEMENTS: &[&str] = &[
+    "DEL {t}h",
+    "DEL {t}f",
+    "COPY {t}f {t}h REPLACE",
+    "COPY {t}j {t}m REPLACE",
+    "JSON.SET {t}j $ [1]",
+    "RENAME {t}s {t}z",
+    "COPY {t}l {t}m REPLACE",
+    "COPY {t}x {t}b REPLACE",
+    "SUNIONSTORE {t}s {t}s {t}few",
+    "SET {t}b short",
+    "SETRANGE {t}b 30000 x",
+    "LTRIM {t}l 0 3",
+    "XGROUP DELCONSUMER {t}x g one",
+];
+
 pub(super) fn with_number(line: &str, number: usize) -> String {
     line.replace(" N", &format!(" {number}")).replace("-N", &format!("-{number}"))
 }
@@ -174,21 +196,6 @@ pub(super) fn with_number(line: &str, number: usize) -> String {
 /// A change of a large value that a full sync has not reached yet must not send the whole value to all replicas.
 #[test]
 fn large_values_change_while_they_are_synced() {
-    let replacements = [
-        "DEL {t}h",
-        "DEL {t}f",
-        "COPY {t}f {t}h REPLACE",
-        "COPY {t}j {t}m REPLACE",
-        "JSON.SET {t}j $ [1]",
-        "RENAME {t}s {t}z",
-        "COPY {t}l {t}m REPLACE",
-        "COPY {t}x {t}b REPLACE",
-        "SUNIONSTORE {t}s {t}s {t}few",
-        "SET {t}b short",
-        "SETRANGE {t}b 30000 x",
-        "LTRIM {t}l 0 3",
-        "XGROUP DELCONSUMER {t}x g one",
-    ];
     for seed in 0..10 {
         let (mut pair, mut rng) = (Pair::filled(), fastrand::Rng::with_seed(seed));
         pair.begin();
@@ -203,7 +210,7 @@ fn large_values_change_while_they_are_synced() {
         // A command that only marks a consumer as seen is not replicated, so none may follow the last part.
         while pair.send() && pair.primary.keyspace.enter(pair.number).is_syncing() {
             for _ in 0..rng.usize(..3) {
-                let lines = if seed % 2 == 1 && rng.u8(..40) == 0 { &replacements[..] } else { CHANGES };
+                let lines = if seed % 2 == 1 && rng.u8(..40) == 0 { REPLACEMENTS } else { CHANGES };
                 pair.run(&with_number(lines[rng.usize(..lines.len())], rng.usize(1..700)));
             }
         }

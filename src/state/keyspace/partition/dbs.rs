@@ -147,6 +147,11 @@ impl Dbs {
         }
     }
 
+    /// Takes database `number` for changed.
+    pub(crate) fn touch(&mut self, number: usize) {
+        self.get_mut(number);
+    }
+
     /// Takes all databases for changed.
     pub(super) fn touch_all(&mut self) {
         (self.changed, self.unweighed) = (u64::MAX, u64::MAX);

@@ -4,9 +4,11 @@
 
 use super::Attempt;
 use super::survey::{Short, Summary};
+use crate::cluster::numbered::Numbered;
 use crate::state::keyspace::partition::DbKey;
 use crate::state::replication::history::Span;
 use crate::state::replication::recent::EntryId;
+use crate::store::diff::{Question, Reply};
 use serde::{Deserialize, Serialize};
 
 /// A primary's question about the copy of one partition.
@@ -33,6 +35,31 @@ pub(super) enum Ask {
         /// Usually it is the same key, and the replica then need not send its name.
         singles: Vec<(u64, Option<Short>)>,
     },
+    /// Asks for [`Answer::Values`], about the long values of these keys.
+    Values(Vec<(DbKey, Question)>),
+}
+
+/// A replica's answers to a batch of queries.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Answers {
+    /// One for each query.
+    pub all: Vec<Answer>,
+    /// What the replica can do.
+    pub abilities: Numbered<Abilities>,
+}
+
+/// What a replica can do that one of 0.4.0 cannot.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Abilities {
+    /// Whether it answers about long values, and knows the effects for patches.
+    #[prost(bool, tag = "1")]
+    pub takes_patches: bool,
+}
+
+impl From<Vec<Answer>> for Answers {
+    fn from(all: Vec<Answer>) -> Answers {
+        Answers { all, abilities: Numbered(Abilities { takes_patches: true }) }
+    }
 }
 
 /// A replica's answer to a [`Query`].
@@ -63,6 +90,8 @@ pub enum Answer {
         /// to detect a mistake caused by shortened sums or hashes.
         sum: u64,
     },
+    /// The replies about the first of the values, as far as they fit.
+    Values(Vec<Reply>),
 }
 
 /// Why a replica needs a full sync.

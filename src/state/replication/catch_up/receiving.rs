@@ -2,10 +2,10 @@
 //!
 //! Queries and records travel on different links, and a primary may give up an attempt and begin another. So both name their attempt.
 //!
-//! Invariant: from the first query of an attempt until its last record, no other record changes the copy.
+//! Invariant: from the first query of an attempt until its last record, no record but its own changes the copy.
 
 use super::comparing::describe;
-use super::messages::{Answer, Ask, Cause, Query};
+use super::messages::{Answer, Answers, Ask, Cause, Query};
 use super::survey::Survey;
 use crate::state::State;
 use crate::state::keyspace::lazyfree::Lazyfree;
@@ -101,7 +101,7 @@ impl Partition {
         }
     }
 
-    /// The answer to `query`; `None` if this has only done a slice of the survey.
+    /// The answer to `query`; `None` if this has only done a slice of the work.
     fn answer(&mut self, query: &Query, state: &State) -> Option<Answer> {
         // An outdated query needs no real answer: the primary will learn from the map that this copy has been given up,
         // or that another primary has taken over.
@@ -113,6 +113,11 @@ impl Partition {
             return Some(Answer::Later);
         }
         let own = self.replication.as_deref_mut().expect("it has a role");
+        if let Ask::Values(questions) = &query.ask {
+            // The query may have overtaken the first record.
+            let has_begun = own.incoming.as_ref().is_some_and(|own| own.is_receiving(query.attempt.stream));
+            return if has_begun { self.describe_values(questions) } else { Some(Answer::Later) };
+        }
         let last = own.last_entry();
         let survey = match &mut own.incoming {
             Some(Incoming { stage: Stage::Asked(survey), .. }) if own.is_whole => survey,
@@ -152,6 +157,7 @@ impl Partition {
                         .unwrap_or(Answer::Full(Cause::MostlyChanged)),
                 )
             }
+            Ask::Values(_) => unreachable!("it has been answered"),
         }
     }
 }
@@ -161,6 +167,7 @@ impl Answer {
         match self {
             Answer::History { keys, .. } => name_bytes(keys),
             Answer::Ranges { singles, .. } => name_bytes(singles.iter().flatten()),
+            Answer::Values(replies) => postcard::serialized_size(replies).unwrap_or(0),
             Answer::Later | Answer::Full(_) | Answer::Total(_) => 0,
         }
     }
@@ -171,7 +178,7 @@ fn name_bytes<'k>(keys: impl IntoIterator<Item = &'k DbKey>) -> usize {
 }
 
 /// Answers a primary's `queries`. That may take some ten milliseconds, in which each partition is locked only briefly.
-pub fn answer(state: &State, queries: &[Query]) -> Vec<Answer> {
+pub fn answer(state: &State, queries: &[Query]) -> Answers {
     let mut slices = 0;
     let mut bytes = 0;
     let answer = |query: &Query| {
@@ -190,5 +197,5 @@ pub fn answer(state: &State, queries: &[Query]) -> Vec<Answer> {
         }
         Answer::Later
     };
-    queries.iter().map(answer).collect()
+    Vec::from_iter(queries.iter().map(answer)).into()
 }

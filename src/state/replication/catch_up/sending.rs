@@ -8,8 +8,9 @@
 //!
 //! Invariant: a key differs from the replica's only if it is in `queue`, `changed` or `large`, or the scan has yet to reach it.
 
-use super::Cause;
+use super::diffing::is_worth_comparing;
 use super::large::{LargeValues, is_large};
+use super::{Abilities, Cause};
 use crate::state::caches::bit;
 use crate::state::keyspace::partition::{DbKey, Dbs};
 use crate::state::replication::effect;
@@ -59,23 +60,23 @@ struct Scan {
 
 impl Sending {
     /// Sends these `keys` to a replica whose copy ends with the entry `base`.
-    pub(super) fn keys(base: EntryId, keys: BTreeSet<DbKey>) -> Sending {
-        Sending::new(Base::Copy(base), None, keys)
+    pub(super) fn keys(base: EntryId, keys: BTreeSet<DbKey>, abilities: Abilities) -> Sending {
+        Sending::new(Base::Copy(base), None, keys, abilities)
     }
 
     /// Sends all keys to a replica that begins empty.
-    pub(super) fn everything(cause: Cause) -> Sending {
-        Sending::new(Base::Empty(cause), Some(Scan::default()), BTreeSet::new())
+    pub(super) fn everything(cause: Cause, abilities: Abilities) -> Sending {
+        Sending::new(Base::Empty(cause), Some(Scan::default()), BTreeSet::new(), abilities)
     }
 
-    fn new(base: Base, scan: Option<Scan>, queue: BTreeSet<DbKey>) -> Sending {
+    fn new(base: Base, scan: Option<Scan>, queue: BTreeSet<DbKey>, abilities: Abilities) -> Sending {
         Sending {
             base,
             has_begun: false,
             scan,
             queue,
             changed: BTreeSet::new(),
-            large: LargeValues::default(),
+            large: LargeValues::new(abilities),
             rounds: 0,
         }
     }
@@ -109,9 +110,20 @@ impl Sending {
         self.queue.len() + self.changed.len() + self.large.len()
     }
 
-    /// Writes the next `part`, without the `skipped` databases; returns whether it is the last. `size` is the size of a
-    /// part in the first two rounds.
-    pub(super) fn next_part(&mut self, dbs: &mut Dbs, skipped: u64, size: usize, part: &mut Vec<u8>) -> bool {
+    /// Whether nothing can be sent until long values have been compared.
+    pub(super) fn awaits_diffs(&self) -> bool {
+        self.queue.is_empty() && self.large.is_comparing()
+    }
+
+    /// Writes the next `part`, without the `skipped` databases. If it is the last, returns the effects that finish the patches.
+    /// `size` is the size of a part in the first two rounds.
+    pub(super) fn next_part(
+        &mut self,
+        dbs: &mut Dbs,
+        skipped: u64,
+        size: usize,
+        part: &mut Vec<u8>,
+    ) -> Option<Vec<u8>> {
         // Whether the current round began in this call. If it also ends here, no key has changed during it.
         let mut is_round_in_part = false;
         loop {
@@ -120,15 +132,16 @@ impl Sending {
             while part.len() < size && self.send_more(dbs, skipped, size, part) {}
             // A new large value ends the part, so that the caller can check whether the replica has room for it.
             let has_more = self.scan.is_some() || !self.queue.is_empty() || self.large.len() > large;
-            if has_more || !self.large.send(dbs, size, part) {
-                return false;
+            if has_more || self.large.is_comparing() || !self.large.send(dbs, size, part) {
+                return None;
             }
             if is_round_in_part {
-                for (db, key) in self.large.finish(dbs, part) {
+                let mut closing = Vec::new();
+                for (db, key) in self.large.finish(dbs, part, &mut closing) {
                     self.write_key(part, db, &dbs[db], &key);
                 }
                 debug_assert!(self.scan.is_none() && self.named() == 0, "a key is left after the last part");
-                return true;
+                return Some(closing);
             }
             self.queue = std::mem::take(&mut self.changed);
             self.rounds += 1;
@@ -145,12 +158,12 @@ impl Sending {
             return true;
         }
         let Some((db, key)) = self.queue.pop_first() else { return false };
-        match replicated(db) {
-            Some(keys) if keys.find(hash(&key), &key).is_some_and(|entry| is_large(entry, size)) => {
-                self.large.insert(db, &key)
-            }
-            Some(keys) => self.write_key(part, db, keys, &key),
-            None => {}
+        let Some(keys) = replicated(db) else { return true };
+        let patches = self.large.abilities.takes_patches && matches!(self.base, Base::Copy(_));
+        match keys.find(hash(&key), &key) {
+            Some(entry) if patches && is_worth_comparing(entry, size) => self.large.diffs.insert((db, key)),
+            Some(entry) if is_large(entry, size) => self.large.insert(db, &key),
+            _ => self.write_key(part, db, keys, &key),
         }
         true
     }

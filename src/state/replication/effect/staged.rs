@@ -15,6 +15,9 @@ const MEMBERS: u8 = 36;
 const NODE: u8 = 37;
 pub(super) const ADOPT: u8 = 38;
 const RELEASE: u8 = 39;
+const PATCH: u8 = 40;
+const PATCH_GROUP: u8 = 41;
+const EXPECT: u8 = 42;
 
 /// An effect that builds or uses a staged value. `staged` is the number of that value.
 ///
@@ -30,6 +33,12 @@ pub(crate) enum StagedEffect<'a, 'd> {
     Text { staged: u64, len: usize, offset: usize, text: &'a [u8] },
     /// Begin to stage a collection.
     Begin { staged: u64, shape: Shape },
+    /// Stage the value that a key had before the catch-up.
+    Patch { staged: u64, db: usize, key: &'a [u8] },
+    /// Stage the pending entries of a `group` of the patched `stream`.
+    PatchGroup { staged: u64, stream: u64, group: &'a [u8] },
+    /// Count a staged value as so many `bytes` of a database.
+    Expect { staged: u64, db: usize, bytes: usize },
     /// Set or remove `count` members of a staged table.
     Members { staged: u64, count: u64, body: &'d mut Reader<'a> },
     /// Add a node to those of a staged list, stream or document.
@@ -59,6 +68,21 @@ impl<'a, 'd> StagedEffect<'a, 'd> {
             BEGIN => StagedEffect::Begin {
                 staged: effects.reader.number()?,
                 shape: Shape::from_byte(effects.reader.byte()?)?,
+            },
+            PATCH => StagedEffect::Patch {
+                staged: effects.reader.number()?,
+                db: effects.db()?,
+                key: effects.reader.bytes()?,
+            },
+            PATCH_GROUP => StagedEffect::PatchGroup {
+                staged: effects.reader.number()?,
+                stream: effects.reader.number()?,
+                group: effects.reader.bytes()?,
+            },
+            EXPECT => StagedEffect::Expect {
+                staged: effects.reader.number()?,
+                db: effects.db()?,
+                bytes: effects.reader.number()? as usize,
             },
             MEMBERS => StagedEffect::Members {
                 staged: effects.reader.number()?,
@@ -185,6 +209,27 @@ pub(crate) fn write_text_head(out: &mut Vec<u8>, staged: u64, len: usize) {
 pub(crate) fn write_begin(out: &mut Vec<u8>, staged: u64, shape: Shape) {
     write_head(out, BEGIN, staged);
     out.push(shape as u8);
+}
+
+/// Writes the effect that stages the value which `key` had before the catch-up.
+pub(crate) fn write_patch(out: &mut Vec<u8>, staged: u64, db: usize, key: &[u8]) {
+    write_head(out, PATCH, staged);
+    number(out, db as u64);
+    bytes(out, key);
+}
+
+/// Writes the effect that stages the pending entries of a `group` of the patched `stream`.
+pub(crate) fn write_patch_group(out: &mut Vec<u8>, staged: u64, stream: u64, group: &[u8]) {
+    write_head(out, PATCH_GROUP, staged);
+    number(out, stream);
+    bytes(out, group);
+}
+
+/// Writes the effect that counts a staged value as so many `bytes` of database `db`.
+pub(crate) fn write_expect(out: &mut Vec<u8>, staged: u64, db: usize, bytes: usize) {
+    write_head(out, EXPECT, staged);
+    number(out, db as u64);
+    number(out, bytes as u64);
 }
 
 /// Begins the effect that sets or removes `count` members; these must follow.

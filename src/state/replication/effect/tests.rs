@@ -297,6 +297,26 @@ fn samples_of_staging() -> Vec<Sample> {
             },
         ),
         sample(
+            |out| staged::write_patch(out, 9, 2, b"k"),
+            b"\x28\x09\x02\x01k",
+            |effect| matches!(effect, Effect::Staged(StagedEffect::Patch { staged: 9, db: 2, key: b"k" })),
+        ),
+        sample(
+            |out| staged::write_patch_group(out, 9, 5, b"g"),
+            b"\x29\x09\x05\x01g",
+            |effect| {
+                matches!(
+                    effect,
+                    Effect::Staged(StagedEffect::PatchGroup { staged: 9, stream: 5, group: b"g" })
+                )
+            },
+        ),
+        sample(
+            |out| staged::write_expect(out, 9, 2, 5),
+            b"\x2a\x09\x02\x05",
+            |effect| matches!(effect, Effect::Staged(StagedEffect::Expect { staged: 9, db: 2, bytes: 5 })),
+        ),
+        sample(
             |out| staged::write_release(out, 9),
             b"\x27\x09",
             |effect| matches!(effect, Effect::Staged(StagedEffect::Release { staged: 9 })),

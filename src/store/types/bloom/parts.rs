@@ -30,7 +30,7 @@ pub struct Checkpoint {
 }
 
 impl Bloom {
-    pub fn journal(&mut self) -> &mut Journal {
+    pub(crate) fn journal(&mut self) -> &mut Journal {
         &mut self.journal
     }
 
@@ -49,11 +49,33 @@ impl Bloom {
     /// Tells the journal that a `range` of a link has changed.
     pub(super) fn note_range(&mut self, link: usize, range: Range<usize>) {
         if self.journal.is_followed() {
-            for (nth, within) in pieces(range) {
-                let name = self.name(link, within.len(), [nth * CHUNK_BYTES + within.start]);
-                self.journal.note(&name);
-            }
+            Vec::from_iter(self.names_within(link, range)).iter().for_each(|name| self.journal.note(name));
         }
+    }
+
+    fn names_within(&self, link: usize, range: Range<usize>) -> impl Iterator<Item = Name> {
+        pieces(range)
+            .map(move |(nth, within)| self.name(link, within.len(), [nth * CHUNK_BYTES + within.start]))
+    }
+
+    /// The names for a `range` of offsets.
+    pub(crate) fn names_of(&self, range: Range<usize>) -> Vec<Name> {
+        let mut names = Vec::new();
+        let mut first = 0;
+        for (number, link) in self.links.iter().enumerate() {
+            let within =
+                range.start.saturating_sub(first)..link.bits.len().min(range.end.saturating_sub(first));
+            if !within.is_empty() {
+                names.extend(self.names_within(number, within));
+            }
+            first += link.bits.len();
+        }
+        names
+    }
+
+    /// The inverse of [`LooseBits::finish`].
+    pub fn into_bits(self) -> LooseBits {
+        LooseBits(self.links.into_iter().map(|link| link.bits).enumerate().collect())
     }
 
     /// The link and the place in it of the `nth` of all chunks.
@@ -133,13 +155,25 @@ pub struct LooseBits(BTreeMap<usize, Bits>);
 impl LooseBits {
     /// Stores what [`Bloom::named`] has given; `None` if that makes no sense.
     pub fn set(&mut self, name: &[u8], mut bytes: &[u8]) -> Option<()> {
-        let (link, len, runs) = parse(name).filter(|(link, ..)| *link < MAX_LINKS)?;
-        let bits = self.0.entry(link).or_insert_with(|| Bits::new(len));
+        let (bits, runs) = self.locate(name)?;
         for run in runs {
             let piece = bytes.split_off(..run.len()).filter(|_| run.end <= bits.len())?;
             bits.write(run.start, piece);
         }
         Some(())
+    }
+
+    /// Like [`Bloom::named`]; `None` if the name makes no sense.
+    pub fn named(&mut self, name: &[u8]) -> Option<Vec<u8>> {
+        let ((bits, mut runs), mut bytes) = (self.locate(name)?, Vec::new());
+        runs.try_for_each(|run| (run.end <= bits.len()).then(|| bits.read(run, &mut bytes)))?;
+        Some(bytes)
+    }
+
+    /// The bits and the runs that a name is about. A new link begins with zeros.
+    fn locate(&mut self, name: &[u8]) -> Option<(&mut Bits, impl Iterator<Item = Range<usize>>)> {
+        let (link, len, runs) = parse(name).filter(|(link, ..)| *link < MAX_LINKS)?;
+        Some((self.0.entry(link).or_insert_with(|| Bits::new(len)), runs))
     }
 
     /// The filter that has these bits; `None` if they do not fit its `header`.

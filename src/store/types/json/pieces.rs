@@ -1,11 +1,15 @@
 //! Sends a large document to a replica in numbered pieces, while it keeps changing.
 //!
 //! A piece stands for a node of the tree. Nodes never change, so a further version of the document costs only its new ones.
-//! Pieces reach the log and other releases, and therefore hold text, not the bytes of blocks.
+//! Pieces reach the log and other releases, and therefore hold text, not the bytes of blocks. In a patch, they may take
+//! that text from the document that the replica has.
 
+use super::print::{TextWriter, delimiters};
 use super::tree::{Body, Tree};
 use super::{Form, Json, Kind, MAX_LOADED_DEPTH, Node};
+use crate::diff::{self, Matches};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 /// No tree that fits into memory has more levels of branches.
@@ -23,7 +27,12 @@ mod kind {
     pub(crate) const ITEM: u8 = 3;
     /// The numbers of pieces that follow each other.
     pub(crate) const PARTS: u8 = 4;
+    /// Another piece, as a [`Patch`](super::Patch) in postcard's encoding.
+    pub(crate) const PATCH: u8 = 5;
 }
+
+/// The kind of a piece, and the rest of it: ranges of the text of the replica's document, and other bytes.
+type Patch = (u8, Vec<diff::Piece<Vec<u8>>>);
 
 /// The primary's side.
 #[derive(Default)]
@@ -31,14 +40,28 @@ pub struct PieceWriter {
     /// The numbers of nodes, by their addresses. The weak reference keeps an address from being used again.
     numbers: HashMap<usize, (u64, Weak<Tree>)>,
     last_number: u64,
-    unsent: Vec<(u64, Form)>,
+    /// The next piece is the last. One of the version that was compared has the offset of its text, as if that had delimiters
+    /// of its own.
+    unsent: Vec<(u64, Form, Option<usize>)>,
     root: u64,
+    /// The parts of that version's text that the replica has.
+    matches: Matches,
 }
 
 impl PieceWriter {
+    /// A writer for a replica that has these `matches` of the text of `compared`.
+    pub fn patching(compared: &Json, matches: Matches) -> PieceWriter {
+        let mut writer = PieceWriter { matches, ..PieceWriter::default() };
+        writer.root = writer.number(compared.0.clone(), Some(0));
+        writer
+    }
+
     /// Has the following pieces complete this version of the document.
     pub fn aim_at(&mut self, document: &Json) {
-        self.root = self.number(document.0.clone());
+        // The version that was compared goes first, so that the nodes which it shares with this one get their offsets.
+        let mut earlier = std::mem::take(&mut self.unsent);
+        self.root = self.number(document.0.clone(), None);
+        self.unsent.append(&mut earlier);
     }
 
     /// The number of the piece that stands for that version.
@@ -48,28 +71,72 @@ impl PieceWriter {
 
     /// The next piece, and its number.
     pub fn next(&mut self) -> Option<(u64, Vec<u8>)> {
-        let (number, form) = self.unsent.pop()?;
-        let (kind, rest) = match &form {
-            Form::Packed(block) => (kind::VALUE, Node::of_block(block).text()),
+        let (number, form, offset) = self.unsent.pop()?;
+        let inside = offset.map(|offset| offset + 1);
+        let piece = match &form {
+            Form::Packed(block) => {
+                let node = Node::of_block(block);
+                self.text_piece(kind::VALUE, &[], offset.map(|at| at..at + node.text_len()), || node.text())
+            }
             Form::Tree(tree) => match &tree.body {
-                Body::Block(_) if tree.kind == Kind::String => (kind::BYTES, tree.joined()),
-                Body::Block(block) => (kind::ITEMS, Node::of_block(block).text()),
-                Body::Single(item) => (
-                    kind::ITEM,
-                    self.list([&item.value].into_iter().chain(&item.name).map(|json| json.0.clone())),
-                ),
-                Body::Branch(parts) => (kind::PARTS, self.list(parts.iter().cloned().map(Form::Tree))),
+                Body::Block(_) if tree.kind == Kind::String => {
+                    let has_escapes = tree.text_len - 2 > tree.len;
+                    let range = inside.filter(|_| !has_escapes).map(|at| at..at + tree.len);
+                    self.text_piece(kind::BYTES, &[], range, || tree.joined())
+                }
+                Body::Block(block) => {
+                    let range = inside.map(|at| at..at + tree.text_len - 2);
+                    self.text_piece(kind::ITEMS, &delimiters(tree.kind), range, || {
+                        Node::of_block(block).text()
+                    })
+                }
+                Body::Single(item) => {
+                    let before_value = item.name.as_ref().map_or(0, |name| name.text_len() + 1);
+                    let value = (item.value.0.clone(), inside.map(|at| at + before_value));
+                    let name = item.name.as_ref().map(|name| (name.0.clone(), inside));
+                    self.list(kind::ITEM, [value].into_iter().chain(name))
+                }
+                Body::Branch(parts) => {
+                    let comma = usize::from(tree.kind != Kind::String);
+                    let placed = parts.iter().scan(offset, |next, part| {
+                        let after = next.map(|at| at + part.text_len - 2 + comma);
+                        Some((Form::Tree(Arc::clone(part)), std::mem::replace(next, after)))
+                    });
+                    self.list(kind::PARTS, placed)
+                }
             },
         };
-        Some((number, [&[kind], &*rest].concat()))
+        Some((number, piece))
     }
 
-    fn list(&mut self, forms: impl Iterator<Item = Form>) -> Vec<u8> {
-        forms.flat_map(|form| self.number(form).to_le_bytes()).collect()
+    /// The piece for a `text`, which has these `delimiters` or none. Without them, it is a `range` of the version that was compared.
+    fn text_piece(
+        &self,
+        kind: u8,
+        delimiters: &[u8],
+        range: Option<Range<usize>>,
+        text: impl FnOnce() -> Vec<u8>,
+    ) -> Vec<u8> {
+        let pieces = range.map(|range| self.matches.pieces(range)).unwrap_or_default();
+        if pieces.iter().all(|piece| piece.as_new().is_some()) {
+            return [&[kind], &*text()].concat();
+        }
+        let (open, close) = delimiters.split_at(delimiters.len() / 2);
+        let text = std::cell::LazyCell::new(text);
+        let inside = pieces.into_iter().map(|piece| piece.map(|range| text[open.len()..][range].to_vec()));
+        let [open, close] =
+            [open, close].map(|bytes| (!bytes.is_empty()).then(|| diff::Piece::New(bytes.to_vec())));
+        let patch: Patch = (kind, open.into_iter().chain(inside).chain(close).collect());
+        [&[kind::PATCH], &*postcard::to_vec(&patch).expect("writing to a vector cannot fail")].concat()
+    }
+
+    fn list(&mut self, kind: u8, forms: impl Iterator<Item = (Form, Option<usize>)>) -> Vec<u8> {
+        let numbers = forms.flat_map(|(form, offset)| self.number(form, offset).to_le_bytes());
+        [kind].into_iter().chain(numbers).collect()
     }
 
     /// The number of the piece for `form`, which is queued if it is new.
-    fn number(&mut self, form: Form) -> u64 {
+    fn number(&mut self, form: Form, offset: Option<usize>) -> u64 {
         let new = self.last_number + 1;
         let number = match &form {
             Form::Packed(_) => new,
@@ -79,7 +146,7 @@ impl PieceWriter {
         };
         if number == new {
             self.last_number = new;
-            self.unsent.push((new, form));
+            self.unsent.push((new, form, offset));
         }
         number
     }
@@ -87,7 +154,13 @@ impl PieceWriter {
 
 /// The replica's side.
 #[derive(Default)]
-pub struct Pieces(HashMap<u64, Piece>);
+pub struct Pieces {
+    all: HashMap<u64, Piece>,
+    /// The document that is being patched.
+    old: Option<Json>,
+    /// The length of the texts that have been parsed, which is about the memory that they take beside `old`.
+    pub parsed_bytes: usize,
+}
 
 enum Piece {
     Value(Json),
@@ -97,6 +170,11 @@ enum Piece {
 }
 
 impl Pieces {
+    /// No pieces yet, for a new version of this `old` document.
+    pub fn patching(old: Json) -> Pieces {
+        Pieces { old: Some(old), ..Pieces::default() }
+    }
+
     /// Adds a piece; `None` if it makes no sense.
     pub fn add(&mut self, number: u64, piece: &[u8]) -> Option<()> {
         let (&kind, rest) = piece.split_first()?;
@@ -110,10 +188,33 @@ impl Pieces {
             kind::BYTES => Piece::Leaves(Tree::of_string(rest)),
             kind::ITEM => Piece::Item { value: numbers.next()?, name: numbers.next() },
             kind::PARTS => Piece::Parts(numbers.collect()),
+            kind::PATCH => return self.add_patch(number, postcard::from_bytes(rest).ok()?),
             _ => return None,
         };
-        self.0.insert(number, piece);
+        self.parsed_bytes += rest.len();
+        self.all.insert(number, piece);
         Some(())
+    }
+
+    fn add_patch(&mut self, number: u64, patch: Patch) -> Option<()> {
+        let old = self.old.as_ref().filter(|_| patch.0 != kind::PATCH)?;
+        if let Some(leaf) = equal_leaf(old, &patch) {
+            self.all.insert(number, Piece::Leaves(vec![leaf]));
+            return Some(());
+        }
+        let mut piece = vec![patch.0];
+        for part in patch.1 {
+            match part {
+                diff::Piece::New(bytes) => piece.extend(bytes),
+                diff::Piece::Kept(range) => {
+                    let (mut writer, skipped) = TextWriter::from_offset(old.clone(), range.start);
+                    let (end, mut text) = (skipped.checked_add(range.len())?, Vec::new());
+                    writer.write(&mut text, end);
+                    piece.extend_from_slice(text.get(skipped..end)?);
+                }
+            }
+        }
+        self.add(number, &piece)
     }
 
     /// The document for which the piece `root` stands; `None` if pieces are missing or do not fit.
@@ -122,7 +223,7 @@ impl Pieces {
     }
 
     fn value(&self, number: u64, depth: usize) -> Option<Json> {
-        if let Piece::Value(value) = self.0.get(&number)? {
+        if let Piece::Value(value) = self.all.get(&number)? {
             return Some(value.clone());
         }
         let mut leaves = Vec::new();
@@ -138,7 +239,7 @@ impl Pieces {
         (depth, height): (usize, usize),
         leaves: &mut Vec<Arc<Tree>>,
     ) -> Option<()> {
-        match self.0.get(&number).filter(|_| depth <= MAX_LOADED_DEPTH && height <= MAX_HEIGHT)? {
+        match self.all.get(&number).filter(|_| depth <= MAX_LOADED_DEPTH && height <= MAX_HEIGHT)? {
             Piece::Value(_) => return None,
             Piece::Leaves(own) => leaves.extend_from_slice(own),
             Piece::Item { value, name } => {
@@ -156,6 +257,21 @@ impl Pieces {
         }
         Some(())
     }
+}
+
+/// The leaf of the `old` document that is just what `patch` describes, if there is one. Both documents then share its memory.
+fn equal_leaf(old: &Json, (kind, parts): &Patch) -> Option<Arc<Tree>> {
+    let (open, range) = match (*kind, &parts[..]) {
+        (kind::BYTES, [diff::Piece::Kept(range)]) => (b'"', range),
+        (kind::ITEMS, [diff::Piece::New(open), diff::Piece::Kept(range), diff::Piece::New(_)]) => {
+            (*open.first()?, range)
+        }
+        _ => return None,
+    };
+    let (writer, skipped) = TextWriter::from_offset(old.clone(), range.start);
+    let leaf = writer.next_part()?;
+    (skipped == 0 && leaf.text_len - 2 == range.len() && delimiters(leaf.kind)[0] == open)
+        .then(|| Arc::clone(leaf))
 }
 
 fn leaves_of(tree: &Arc<Tree>) -> Vec<Arc<Tree>> {

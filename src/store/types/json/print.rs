@@ -78,7 +78,7 @@ fn escape(mut string: &[u8], mut emit: impl FnMut(&[u8])) {
 
 /// The first and the last byte of the text of a string, array or object.
 #[inline]
-fn delimiters(kind: Kind) -> [u8; 2] {
+pub(super) fn delimiters(kind: Kind) -> [u8; 2] {
     match kind {
         Kind::Array => *b"[]",
         Kind::Object => *b"{}",
@@ -178,6 +178,38 @@ enum Task {
 impl TextWriter {
     pub fn new(document: Json) -> TextWriter {
         TextWriter { tasks: vec![Task::Value(document)], floats: Floats::Exact }
+    }
+
+    /// A writer that begins with the block that has this `offset` of the text, and the offset within that block.
+    pub(super) fn from_offset(document: Json, mut offset: usize) -> (TextWriter, usize) {
+        let mut writer = TextWriter::new(document);
+        while let Some(task) = writer.tasks.pop() {
+            let len = match &task {
+                Task::Byte(_) => 1,
+                Task::Value(value) => value.text_len(),
+                Task::Inside(tree) => tree.text_len - 2,
+            };
+            match task {
+                _ if len <= offset => offset -= len,
+                Task::Value(Json(Form::Tree(tree))) => {
+                    let [open, close] = delimiters(tree.kind);
+                    writer.tasks.extend([Task::Byte(close), Task::Inside(tree), Task::Byte(open)]);
+                }
+                Task::Inside(tree) if !matches!(tree.body, Body::Block(_)) => {
+                    writer.enter(&tree, &mut Vec::new())
+                }
+                task => {
+                    writer.tasks.push(task);
+                    break;
+                }
+            }
+        }
+        (writer, offset)
+    }
+
+    /// The part of a tree whose items or bytes come next, if they do.
+    pub(super) fn next_part(&self) -> Option<&Arc<Tree>> {
+        if let Task::Inside(tree) = self.tasks.last()? { Some(tree) } else { None }
     }
 
     /// Appends the next `bytes` of the text, and less than 64 KB more. Returns whether the text is complete.

@@ -46,6 +46,10 @@ impl Quicklist {
         self.len
     }
 
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     pub(super) fn allocated_bytes(&self) -> usize {
         self.bytes + self.nodes.capacity() * size_of::<Node>()
     }
@@ -218,6 +222,30 @@ impl Quicklist {
         } else {
             self.insert_listpack(self.nodes.len(), listpack);
         }
+    }
+
+    /// Appends `listpacks`, and merges the first of them into the one before if there is room.
+    pub(super) fn append_joined(&mut self, listpacks: Vec<Listpack>, limits: ListLimits) {
+        let last = self.nodes.len().checked_sub(1);
+        listpacks.into_iter().for_each(|listpack| self.append_listpack(listpack, limits));
+        if let Some(last) = last {
+            self.merge_with_next(last, limits);
+        }
+    }
+
+    /// Removes and returns the first `count` elements; `None` if there are fewer.
+    pub(super) fn take_front(&mut self, mut count: usize) -> Option<Vec<Listpack>> {
+        let mut taken = Vec::new();
+        while count > 0 {
+            let own = self.nodes.front()?.count;
+            taken.push(if own <= count {
+                self.take_listpack(0)
+            } else {
+                self.edit(0, |listpack| listpack.take_front(count))?
+            });
+            count -= own.min(count);
+        }
+        Some(taken)
     }
 
     /// Whether an element of `len` bytes may be added to the `nth` listpack.

@@ -87,6 +87,10 @@ impl LoosePending {
         self.entries.insert(id, Pending { consumer, delivered_ms, deliveries });
     }
 
+    pub fn get(&self, id: StreamId) -> Option<&Pending> {
+        self.entries.get(&id)
+    }
+
     pub fn remove(&mut self, id: StreamId) {
         let consumer = self.entries.remove(&id).and_then(|pending| pending.consumer);
         if let Some(count) = consumer.and_then(|name| self.counts.get_mut(&name)) {
@@ -189,6 +193,14 @@ impl Group {
         for (name, consumer) in &mut self.consumers {
             consumer.pending = counts.get(name).copied().unwrap_or(0);
         }
+    }
+
+    /// The inverse of [`Group::set_pending`].
+    pub fn take_pending(&mut self) -> LoosePending {
+        let counts = self.consumers.iter().map(|(name, consumer)| (Arc::clone(name), consumer.pending));
+        let loose = LoosePending { counts: counts.collect(), entries: std::mem::take(&mut self.pending) };
+        self.set_pending(LoosePending::default());
+        loose
     }
 
     /// The journal of the pending entries.
@@ -327,7 +339,7 @@ impl Group {
     }
 
     /// [`Group::allocated_bytes`] without visiting the consumers, and without indexes that reads make.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         size_of::<Group>() + self.consumers.len() * 112 + self.pending.len() * 72
     }
 

@@ -7,13 +7,17 @@ use crate::types::listpack::{Listpack, Spliced};
 use std::collections::VecDeque;
 
 /// A node that belongs to no stream yet.
-pub struct LooseNode(Node);
+pub struct LooseNode(pub(super) Node);
 
 impl LooseNode {
     /// The inverse of [`Stream::dump_node`]; `None` if the node is invalid.
     pub fn from_dump(first: StreamId, dump: &Listpack) -> Option<LooseNode> {
         let (node, last) = Node::from_dump(first, dump)?;
         last.map(|_| LooseNode(node))
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.listpack.byte_len()
     }
 }
 

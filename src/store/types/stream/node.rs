@@ -16,6 +16,7 @@ use super::{Entry, StreamId, StreamLimits};
 use crate::journal::Stamp;
 use crate::types::listpack::{Draft, Element, Iter, Listpack, Spliced};
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -190,15 +191,18 @@ impl Node {
         if 2 * kept.len() as u64 >= self.len() {
             return self.clone();
         }
-        let mut copy = None;
-        for (_, slot) in kept {
-            let pairs = Vec::from_iter(
-                self.entry(&slot).pairs.map(|(field, value)| (field.to_vec(), value.to_vec())),
-            );
+        Node::of_entries(self.first, kept.iter().map(|(_, slot)| self.entry(slot)))
+    }
+
+    /// A node with copies of these `entries`, none of which is below `first`. There may be none.
+    pub(crate) fn of_entries<'e>(first: StreamId, entries: impl Iterator<Item = Entry<'e>>) -> Node {
+        let mut node = None;
+        for entry in entries {
+            let pairs = Vec::from_iter(entry.pairs.map(|(field, value)| (field.to_vec(), value.to_vec())));
             let pairs = pairs.iter().map(|(field, value)| (&**field, &**value));
-            copy.get_or_insert_with(|| Node::new(self.first, pairs.clone())).push(slot.id, pairs);
+            node.get_or_insert_with(|| Node::new(first, pairs.clone())).push(entry.id, pairs);
         }
-        copy.expect("it has the first entry")
+        node.unwrap_or_else(|| Node::new(first, std::iter::empty()))
     }
 
     /// Marks entries as deleted.
@@ -210,6 +214,50 @@ impl Node {
             self.listpack.replace(slot.at, Element::Int(slot.flags | DELETED));
         }
         self.change_counts(-(slots.len() as i64), slots.len() as i64);
+    }
+
+    /// The id of the last entry that is not deleted.
+    pub(crate) fn last_id(&self) -> StreamId {
+        self.slots().last().map_or(self.first, |slot| slot.id)
+    }
+
+    /// Its entries, deleted or not.
+    pub(crate) fn all_entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.all_slots().map(|slot| self.entry(&slot))
+    }
+
+    /// The id of each entry, and whether it is deleted.
+    pub(crate) fn all_ids(&self) -> impl Iterator<Item = (StreamId, bool)> {
+        self.all_slots().map(|slot| (slot.id, slot.flags & DELETED != 0))
+    }
+
+    /// See [`Stream::hash_node`](super::Stream::hash_node).
+    pub(crate) fn hashes(&self, seed: u64) -> [u64; 2] {
+        let (bytes, master) = (self.listpack.as_bytes(), self.master());
+        let mut hash = xxh3_64_with_seed(&self.first.name(), seed);
+        hash = xxh3_64_with_seed(&bytes[master.names..master.entries], hash);
+        let mut deleted = Vec::new();
+        for slot in self.all_slots() {
+            let rest = &bytes[self.listpack.end_of(slot.at)..slot.next];
+            hash = xxh3_64_with_seed(rest, hash ^ (slot.flags & !DELETED) as u64);
+            deleted.push(u8::from(slot.flags & DELETED != 0));
+        }
+        [hash, xxh3_64_with_seed(&deleted, hash)]
+    }
+
+    /// A copy in which just those entries are deleted for whose id that `is_so`.
+    pub(crate) fn with_deleted(&self, is_so: impl Fn(StreamId) -> bool) -> Node {
+        let mut copy = Node { stamp: Stamp::default(), ..self.clone() };
+        let mut more = 0;
+        for slot in Vec::from_iter(self.all_slots()).into_iter().rev() {
+            let is_deleted = is_so(slot.id);
+            if is_deleted != (slot.flags & DELETED != 0) {
+                copy.listpack.replace(slot.at, Element::Int(slot.flags ^ DELETED));
+                more += if is_deleted { 1 } else { -1 };
+            }
+        }
+        copy.change_counts(-more, more);
+        copy
     }
 
     /// The node in Redis's format.

@@ -1,6 +1,7 @@
 //! Small databases stay on one node by themselves, and are spread again in time.
 
 use super::{home_of, keys_served, regions};
+use crate::cluster::gateways;
 use crate::commands::keyspace::info;
 use crate::harness::asking::says;
 use crate::harness::cluster::{
@@ -31,7 +32,7 @@ fn gateway_of(cluster: &Cluster) -> Server {
 }
 
 fn gateway_at(cluster: &Cluster, seed: &Server) -> Server {
-    let gateway = node(&["--gateway", "yes", "--join", &seed.resp_addr().to_string()]);
+    let gateway = gateways::gateway_of(&seed.resp_addr().to_string(), &["--workers", "2"]);
     cluster.await_that("the gateway does not serve", || says(&mut gateway.connect(), "EXISTS none") == ":0");
     gateway
 }

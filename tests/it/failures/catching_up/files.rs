@@ -67,7 +67,7 @@ fn write_sample() {
     site.hosts[2].keep_log(SAMPLE);
 }
 
-fn newest_file(host: &Host) -> PathBuf {
+pub(super) fn newest_file(host: &Host) -> PathBuf {
     let modified = |path: &PathBuf| path.metadata().and_then(|file| file.modified()).expect("it is there");
     host.records().into_iter().max_by_key(modified).expect("a log")
 }
