@@ -73,7 +73,7 @@ fn lose_primary(w: &mut World, cast: Cast) {
     if w.chance(30) {
         // More than other replicas remember, so that this one needs a full sync.
         let key = format!("{{{}}}:ballast", w.clients.keys[cast.key].name);
-        let request = ["SET", &key, &"x".repeat(40_000)].into_iter().collect();
+        let request = ["SET", &key, &"x".repeat(60_000)].into_iter().collect();
         w.on_node(cast.primary, 0, move |w| sockets::execute(w, cast.primary, 0, request, |_, _| {}));
     }
     write_and_die(w, cast, cast.primary, move |w| {
