@@ -278,8 +278,8 @@ pub fn keys_of(w: &World, at: usize, number: u8, db: usize) -> BTreeMap<Vec<u8>,
     let partition = w.nodes[at].state.keyspace.enter(number);
     // With the small nodes of a run with ballast, any list may be long enough for a patch.
     let is_long = |entry: &Stored| {
-        let is_named_so = String::from_utf8_lossy(entry.key()).contains(crate::catching_up::LONG);
-        w.setting.ballast > 0 && (is_named_so || entry.type_name() == "list")
+        let is_named_so = || String::from_utf8_lossy(entry.key()).contains(crate::catching_up::LONG);
+        w.setting.ballast > 0 && (entry.type_name() == "list" || is_named_so())
     };
     let value = |entry: &Stored| match entry.value() {
         // The dump of a long value depends on how its copy was made.

@@ -64,14 +64,8 @@ fn strike(w: &mut World) {
         }
         3..16 => pause(w, at, duration),
         16..20 => flapping::flap(w, at, 5),
-        20..32 if at != other => {
-            w.note(|| format!("n{at} does not reach n{other} for {} ms", duration / MS));
-            network::cut(w, at, other, duration);
-        }
-        32..36 if at != other => {
-            w.note(|| format!("a firewall rejects n{at} and n{other} for {} ms", duration / MS));
-            network::reject(w, at, other, duration);
-        }
+        20..32 if at != other => cut(w, at, other, duration),
+        32..36 if at != other => reject(w, at, other, duration),
         36..42 if at != other => {
             w.note(|| format!("n{at} and n{other} are apart for {} ms", duration / MS));
             network::cut(w, at, other, duration);
@@ -96,6 +90,18 @@ fn strike(w: &mut World) {
         }
         _ => {}
     }
+}
+
+/// Cuts the network in one direction.
+pub fn cut(w: &mut World, from: usize, to: usize, duration: u64) {
+    w.note(|| format!("n{from} does not reach n{to} for {} ms", duration / MS));
+    network::cut(w, from, to, duration);
+}
+
+/// Has a firewall reject the connections between two nodes.
+pub fn reject(w: &mut World, at: usize, other: usize, duration: u64) {
+    w.note(|| format!("a firewall rejects n{at} and n{other} for {} ms", duration / MS));
+    network::reject(w, at, other, duration);
 }
 
 /// Breaks some of the connections between two nodes.

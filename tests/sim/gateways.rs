@@ -7,7 +7,7 @@
 
 use crate::consensus::{self, Entry, place};
 use crate::links::Purpose;
-use crate::network::{self, Answer, Body, Heard};
+use crate::network::{Answer, Body, Heard};
 use crate::world::{MS, World};
 use crate::{clocks, faults, node, process};
 use shoal::internals::cluster::gateways::{self, Listing};
@@ -496,14 +496,10 @@ fn strike(w: &mut World, at: usize) {
         45..65 => {
             let directions = [(at, member), (member, at)];
             for (from, to) in &directions[[0..1, 1..2, 0..2][w.rng.usize(..3)].clone()] {
-                w.note(|| format!("n{from} does not reach n{to} for {} ms", duration / MS));
-                network::cut(w, *from, *to, duration);
+                faults::cut(w, *from, *to, duration);
             }
         }
-        65..75 => {
-            w.note(|| format!("a firewall rejects n{at} and n{member} for {} ms", duration / MS));
-            network::reject(w, at, member, duration);
-        }
+        65..75 => faults::reject(w, at, member, duration),
         75..90 => faults::break_connections(w, at, member),
         90..95 => faults::crash(w, sponsor.unwrap_or(member)),
         95.. => clocks::set_wrong(w, at),
